@@ -12,12 +12,12 @@ DENY = PATH="$(CURDIR)/target/tools/bin:$$PATH" $(CARGO) deny
 # Packs relocations and folds identical functions, which saves every node disk and memory. Only the linker for amd64 can.
 SMALL_LINK = $(if $(filter x86_64%,$(or $(CARGO_BUILD_TARGET),$(shell uname -m))),-Clink-arg=-zpack-relative-relocs -Clink-arg=-Xlinker -Clink-arg=--icf=all)
 
-.PHONY: help setup demo quick test soak qualify-setup qualify interop lint advisories build bench fuzz invert mutants lines install uninstall packages check-packages image macos check-version release check-release pictures
+.PHONY: help setup demo test test-system soak qualify-setup qualify interop lint advisories build bench fuzz invert mutants lines install uninstall packages check-packages image macos check-version release check-release pictures
 
 help: ## list the commands
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
-setup: ## for developers: install the test tools and create the test nodes' file systems; safe to repeat
+setup: ## install what the system tests need, and create the test nodes' file systems; safe to repeat
 	@tests/setup.sh
 
 demo: ## run the README's first block on real nodes, then a fleet with its page; SHOW=list names the scenes; ONCE=1 drives the page in a headless browser and exits
@@ -35,16 +35,16 @@ pictures: ## renew the screenshots in docs/pictures, light and dark, from the de
 	$(BUILD_DEBUG)
 	@$(QUALIFICATION) demo --no-quickstart --once
 	install -m 0644 -t docs/pictures $(foreach name,waiting order,target/demo/page/$(name).png target/demo/page/$(name)-dark.png)
-	$(CARGO) test --quiet --workspace --test http a_laptop_screen
+	$(CARGO) test --quiet --workspace --test it a_laptop_screen
 	install -m 0644 -t docs/pictures $(foreach name,fleet server,target/page/$(name).png target/page/$(name)-dark.png)
 
-quick: ## run the unit tests and tests/tidy; needs no root and no setup; FILTER=name picks tests
-	@tests/run-tests.sh quick "$(FILTER)"
-
-test: setup ## run the tests, including container nodes; ends with `N passed, N failed`; FILTER=name picks tests
+test: ## run the tests that need only Rust and a C compiler; ends with `N passed, N failed`; FILTER=name picks tests
 	@tests/run-tests.sh test "$(FILTER)"
 
-soak: setup ## run the same tests with their full round counts, on both Debian suites; FILTER=name picks tests
+test-system: setup ## as root, run the other tests, on real machines, servers and a browser; FILTER=name picks tests
+	@tests/run-tests.sh system "$(FILTER)"
+
+soak: ## run all tests with their full round counts, on both Debian suites, and each benchmark at a tiny size; FILTER=name picks tests
 	@tests/setup.sh soak
 	@tests/run-tests.sh soak "$(FILTER)"
 
@@ -56,20 +56,22 @@ qualify: ## install, reset, clone and break virtual machines: FIXTURE=DIR; ONLY=
 	$(BUILD_DEBUG)
 	@$(QUALIFICATION) qualify "$(or $(FIXTURE),$(error name the directory from make qualify-setup: make qualify FIXTURE=DIR))" $(ONLY:%=--only %) $(SEED:%=--seed %) $(JOBS:%=--jobs %)
 
-interop: setup ## run Janus's example scripts for first contact against our machines: DIR=where they are
+interop: ## run Janus's example scripts for first contact against our machines: DIR=where they are
 	@tests/setup.sh interop
 	$(BUILD_DEBUG)
-	INTEROP_DIR="$(abspath $(or $(DIR),$(error name the directory with the scripts: make interop DIR=PATH)))" CI=true \
-	  $(CARGO) test --workspace --test interop -- --nocapture
+	INTEROP_DIR="$(abspath $(or $(DIR),$(error name the directory with the scripts: make interop DIR=PATH)))" \
+	  $(CARGO) test --workspace --test it opt_in::interop -- --nocapture
 
-lint: setup ## check formatting and dependencies, and run Clippy, rustdoc and shellcheck
+lint: ## check formatting and dependencies, and run Clippy, rustdoc and shellcheck
+	@tests/setup.sh lint
 	$(CARGO) fmt --all --check
 	shellcheck qualification/*.sh tests/*.sh docs/examples/*.sh systemd/run-provisioning-helper .ci/* debian/*.sh debian/*.p*inst debian/*.p*rm debian/add-repository debian/tests/site debian/tests/agent
 	$(DENY) check bans licenses sources
-	$(CARGO) clippy --workspace --all-targets --test packages-slow --test interop -- -D warnings
+	$(CARGO) clippy --workspace --all-targets --test bench -- -D warnings
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --workspace --lib --bin luciactl --examples --no-deps --document-private-items
 
-advisories: setup ## check the dependencies against the RustSec database; needs the internet
+advisories: ## check the dependencies against the RustSec database; needs the internet
+	@tests/setup.sh lint
 	$(DENY) check advisories
 
 bench: build ## run the benchmarks and compare each with its goal; QUICK=1 runs a fifth of the size, ONLY=waiting,agent picks groups

@@ -40,10 +40,9 @@ ln -sfn -t "$copy/target" "$PWD"/target/{tools,peers,ntfy}
 cd "$copy"
 # The programs with switches must never replace the real ones.
 export CARGO_TARGET_DIR=$copy/target CARGO_BUILD_BUILD_DIR=$copy/target CARGO_INCREMENTAL=0
-qualification/cargo.sh test --workspace --no-run
 
-# run_tests 'NAME|NAME' exits with 100 if a test fails, and with another code if none could run.
-run_tests() { qualification/cargo.sh nextest run --workspace --color never -E "test(/(^|::)($1)\$/)" >>"$log" 2>&1 </dev/null; }
+# run_tests 'NAME|NAME' exits with 1 if a test fails, and with 2 if none could run.
+run_tests() { tests/run-tests.sh all "(^|::)($1)\$" >>"$log" 2>&1; }
 
 chosen=$(rows | grep -F -- "$filter") || { echo "no row of tests/inversions.txt contains '$filter'" >&2 && exit 64; }
 : >"$log"
@@ -58,7 +57,7 @@ while read -r file function _ test; do
   run_tests "$test" || status=$?
   rm "$switches"/*
   case $status in
-    100) caught=$((caught + 1)) && echo "caught   $function" ;;
+    1) caught=$((caught + 1)) && echo "caught   $function" ;;
     0) survived=$((survived + 1)) && echo "SURVIVED $function in $file: $test passes without it" ;;
     *) echo "cannot run $test; see $log" >&2 && exit 1 ;;
   esac

@@ -1,110 +1,97 @@
 #!/usr/bin/env bash
-# Usage: run-tests.sh quick|test|soak [FILTER]. Runs the tests whose name contains FILTER, and ends with one line that
-# counts them all. .config/nextest.toml says which tests run together.
-# A test that cannot run on this machine leaves a note in target/test-skips and is counted as skipped;
-# under CI=true a skipped test is a failure.
+# Usage: run-tests.sh test|system|all|soak [PATTERN]. Runs the tier's tests whose name matches PATTERN, and ends with
+# `N passed, N failed`. It exits with 1 if a test failed, and with 2 if none could run.
+#
+# Each test gets a process of its own, since many set a umask or a limit, or hold a lock that a neighbor's fork would
+# inherit. The modules in a test's path decide where it runs:
+#   system     in `make test-system`, and not in `make test`
+#   alone      with no other test beside it
+#   soak_only  only in `make soak`
+#   opt_in     only in the command that provides its input, such as `make interop`
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-mode=${1:-test}
-filter=${2:-}
+tier=${1:-}
+pattern=${2:-}
 cargo=qualification/cargo.sh
-notes=target/test-skips
-log=target/$mode.log
 # Always the whole workspace: with fewer packages, dependencies get other features and are compiled again.
-targets=(--workspace)
-profile=default
-case $mode in
-  quick) targets+=(--lib --bins --test tidy) ;;
-  test) ;;
-  soak) export LUCIA_SOAK=1 && profile=soak ;;
-  *) echo 'usage: run-tests.sh quick|test|soak [FILTER]' >&2 && exit 64 ;;
+targets=(--workspace --tests)
+# Tests also wait, so more run at once than there are cores.
+at_once=$(($(nproc) + 3))
+case $tier in
+  test) wanted=. unwanted='system|soak_only|opt_in' limit=5m ;;
+  system)
+    wanted='[\t:]system::' unwanted='soak_only|opt_in' limit=20m
+    # A container's power cut loses no cached write, and one node's sync can stall all others.
+    export LUCIA_VOLATILE_NODES=1
+    ;;
+  all) wanted=. unwanted='soak_only|opt_in' limit=20m ;;
+  soak)
+    wanted=. unwanted=opt_in limit=3h targets+=(--test bench)
+    export LUCIA_SOAK=1
+    ;;
+  *) echo 'usage: run-tests.sh test|system|all|soak [PATTERN]' >&2 && exit 64 ;;
 esac
-
-# This also builds the programs that the tests start.
-if ! $cargo test "${targets[@]}" --no-run 2>&1 | sed -u '/^ *Executable /d'; then
-  echo '0 passed, 1 failed'
-  exit 1
-fi
-rm -f "$log" # after sudo, it belongs to root
-if [ "$mode" != quick ]; then
-  rm -rf "$notes"
-  mkdir -p "$notes"
-  qualification/before.sh || true # if it cannot be built, its test is counted as skipped
-fi
 
 # Tests make many small files, and their crashes are simulated, so they gain nothing from a disk. Use memory if there is room.
 if [ -z "${TMPDIR:-}" ] && [ -w /dev/shm ] && ! findmnt -no OPTIONS /dev/shm | grep -q noexec &&
   [ "$(df --output=avail -k /dev/shm | tail -n 1)" -gt 4000000 ]; then
   export TMPDIR=/dev/shm
 fi
-# A container's power cut loses no cached write either, and one node's sync can stall all others. `make soak` still syncs.
-[ "$mode" != test ] || export LUCIA_VOLATILE_NODES=1
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+log=$PWD/target/$tier.log
 
-free_gib=$(($(df --output=avail -k target/ | tail -n 1) / 1048576))
-status=0
-# tee outlives Ctrl-C, so that nextest can stop the tests and name them.
-run() { $cargo "$@" --color never ${filter:+"$filter"} 2>&1 </dev/null | tee -ia "$log" || status=$?; }
-if [ "$mode" = quick ] && ! [ -x target/tools/bin/cargo-nextest ]; then
-  run test "${targets[@]}" --no-fail-fast --quiet
-else
-  run nextest run "${targets[@]}" --profile $profile --test-threads $((6 + 2 * $(nproc))) --cargo-quiet --no-tests pass --status-level pass
-fi
-# nextest cannot run doc tests. A filtered run leaves them out.
-if [ "$mode" != quick ] && [ -z "$filter" ]; then
-  run test --workspace --doc --no-fail-fast --quiet
+# This also builds the programs that the tests start.
+$cargo test "${targets[@]}" --no-run --message-format json-render-diagnostics >"$work/built" || exit 2
+if [ "$tier" = system ] || [ "$tier" = soak ]; then
+  "${CARGO_TARGET_DIR:-target}/debug/lucia-qualification" node-possible >/dev/null || exit 2
+  rm -rf target/test-fleets # so that each run types the README
 fi
 
-# nextest: "Summary [ 1.2s] 14 tests run: 12 passed (1 slow), 1 failed, 1 timed out, 3 skipped"
-# cargo test, once for each binary: "test result: ok. 12 passed; 0 failed; 0 ignored; ..."
-# nextest indents what a test prints, which includes such a line too.
-count() {
-  awk -v words="^($1)" '/^test result:/ || /^ +Summary \[/ {for (i = 2; i <= NF; i++) if ($i ~ words) n += $(i - 1)} END {print n + 0}' "$log"
+# One line for each test: its crate's directory, its binary and its name. Tests on machines are the longest, so they go first.
+sed -nE 's|.*"manifest_path":"([^"]*)/Cargo.toml".*"test":true\},"features".*"executable":"([^"]*)".*|\1\t\2|p' "$work/built" |
+  awk -F '\t' '{print ($1 ~ /\/qualification$/ ? 0 : $2 ~ /\/it-[^\/]*$/ ? 1 : 2) "\t" $0}' | sort -t $'\t' -k1,1n -k2r | cut -f 2- |
+  while IFS=$'\t' read -r crate binary; do
+    "$binary" --list --format terse | awk -v from="$crate\t$binary" '{sub(/: test$/, ""); print from "\t" $0}'
+  done |
+  awk -F '\t' -v wanted="$wanted" -v unwanted="[\t:]($unwanted)::" -v pattern="$pattern" \
+    '$0 ~ wanted && $0 !~ unwanted && $3 ~ pattern' >"$work/tests"
+[ -s "$work/tests" ] || { echo "no test of this tier matches '$pattern'" >&2 && exit 2; }
+
+# run_one CRATE BINARY NAME. A test has passed only if it says that it ran.
+# shellcheck disable=SC2317,SC2329 # xargs runs it
+run_one() {
+  local start=${EPOCHREALTIME//[.,]/} output=$work/$BASHPID.out verdict=FAIL line tenths
+  cd "$1" || return 255
+  if CARGO_MANIFEST_DIR=$1 timeout --foreground --verbose --kill-after 10 "$limit" "$2" --exact --include-ignored --nocapture "$3" \
+    </dev/null >"$output" 2>&1 && [[ $(<"$output") == *'test result: ok. 1 passed;'* ]]; then
+    verdict=PASS
+  fi
+  tenths=$(((${EPOCHREALTIME//[.,]/} - start) / 100000))
+  printf -v line '%s %4d.%d s  %s %s' $verdict $((tenths / 10)) $((tenths % 10)) "${1#"$root/"}" "$3"
+  echo "$line" >>"$work/results"
+  printf '%s\n%s\n\n' "$line" "$(<"$output")" >>"$log"
+  if [ $verdict = FAIL ]; then printf '\n%s\n%s\n' "$line" "$(tail -n 60 "$output" | cut -c 1-2000)" >>"$work/failures"; fi
+  if [ $verdict = FAIL ] || [ "$tenths" -ge 50 ]; then echo "$line"; fi
 }
-passed=$(count passed)
-failed=$(count 'failed|timed|exec')
-skip_notes=
-[ "$mode" = quick ] || skip_notes=$(find "$notes" -type f -exec sed 's/^/skipped: /' {} +)
-skipped=0
-[ "$mode" = quick ] || skipped=$(find "$notes" -type f | wc -l)
-passed=$((passed > skipped ? passed - skipped : 0))
-# nextest's "skipped" are the tests with #[ignore], and those that a filter leaves out.
-# Those that .config/nextest.toml leaves to `make soak` are neither passed nor skipped.
-soak_only=$(sed -nE 's/^ +Starting .*[ (]([0-9]+) tests? (skipped )?via profile\.default\.default-filter.*/\1/p' "$log")
-[ -n "$filter" ] || skipped=$((skipped + $(count 'ignored|skipped') - ${soak_only:-0}))
+export -f run_one
+export work log limit root=$PWD
+run_each() { tr '\t' '\n' | $cargo exec xargs --no-run-if-empty -d '\n' -n 3 -P "$1" bash -c 'run_one "$@"' run_one; }
 
-slowest=$(sed -nE 's/^ +(PASS|LEAK) \[ *([0-9]+)\.([0-9])[0-9]*s\] (\([^)]*\) )?/\2.\3 s  /p' "$log" | sort -rn | sed -n '1,10s/^/  /p')
-[ -z "$slowest" ] || printf '\nThe slowest tests:\n%s\n' "$slowest"
+rm -f "$log" # after sudo, it belongs to root
+total=$(wc -l <"$work/tests")
+echo "Running $total tests. Those that fail or take 5 s are listed here, and all output is in ${log#"$PWD/"}."
+awk '/[\t:]alone::/' "$work/tests" | run_each 1
+awk '!/[\t:]alone::/' "$work/tests" | run_each "$at_once"
 
-# Repeat the failures at the end, because CI systems often truncate long logs.
-awk '/^ +Summary \[/ {summary = 1}
-  /^ +(FAIL|TIMEOUT|SIG[A-Z]+|ABORT)[A-Z +]* \[/ {if (summary) names = names "\n" $0; else n = 1}
-  /^---- .* stdout ----$/ || /^ *seed: / {n = 1}
-  / panicked at / {n = 8}
-  /^ +(PASS|LEAK|SLOW) \[/ || summary && /^ +Summary/ {n = 0}
-  n > 0 && lines++ < 200 {print substr($0, 1, 2000); n--}
-  END {print names}' "$log"
-
-if [ "$status$passed$failed$skipped" = 0000 ]; then
-  echo "no test has '$filter' in its name" >&2
-  status=1
+passed=$(grep -c ^PASS "$work/results" || true)
+if [ "$passed" != "$total" ]; then
+  # At the end, because CI systems often cut long logs.
+  cat "$work/failures"
+  printf '\nFailed:\n%s\n' "$(grep ^FAIL "$work/results")"
+  [ "$tier" = test ] || [ "$(df --output=avail -k target/ | tail -n 1)" -gt 8000000 ] ||
+    echo 'The disk has under 8 GB free, which container nodes may have filled.'
 fi
-# A run that died has no result line of its own.
-if [ "$status" != 0 ] && [ "$failed" = 0 ]; then
-  failed=1
-fi
-if [ "$failed" != 0 ] && [ "$mode" != quick ] && [ "$free_gib" -lt 8 ]; then
-  echo "the disk had only $free_gib GiB free, which container nodes may have filled; make room for 8 GiB"
-fi
-[ -z "$soak_only" ] || echo "not run: $soak_only that only make soak runs"
-[ -z "$skip_notes" ] || echo "$skip_notes"
-if [ "$skipped" = 0 ]; then
-  echo "$passed passed, $failed failed"
-else
-  echo "$passed passed, $failed failed, $skipped skipped"
-fi
-[ "$failed" = 0 ] || exit 1
-if [ "$skipped" != 0 ] && [ "${CI:-}" = true ]; then
-  echo 'under CI=true a skipped test is a failure' >&2
-  exit 1
-fi
+echo "$passed passed, $((total - passed)) failed"
+[ "$passed" = "$total" ]

@@ -1,25 +1,20 @@
 #!/usr/bin/env bash
-# make setup: installs the Debian packages that the build, tests and demo need, and creates the test nodes' file system.
-# Safe to repeat. A missing build requirement is an error. Anything needed only for container nodes is reported and left
-# out, and those tests count as skipped. `setup.sh demo` also fails early if the demo cannot run, and
-# `setup.sh demo once` if there is no headless browser.
+# Usage: setup.sh [lint | demo [once] | soak | interop]. Installs what that command needs, or with no argument what
+# `make test-system` needs. Safe to repeat. It stops at the first thing that it cannot provide, with one message.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-goal=${1:-}
-once=${2:-}
+goal=${1:-system}
 
 say() { printf 'setup: %s\n' "$*"; }
+fail() { say "$*" >&2 && exit 1; }
 
-# Columns: the command or file to look for, its Debian package, its purpose.
+# Columns: the command or file to look for, its Debian package, and the part that needs it.
 NEEDED='
 gcc gcc build
-make make build
+/usr/include/stdio.h libc6-dev build
+shellcheck shellcheck lint
 ip iproute2 nodes
 nsenter util-linux nodes
-unshare util-linux nodes
-systemd-analyze systemd units
-shellcheck shellcheck units
-rsync rsync units
 mmdebstrap mmdebstrap nodes
 dh debhelper nodes
 apt-ftparchive apt-utils nodes
@@ -33,36 +28,39 @@ curl curl nodes
 strace strace nodes
 /usr/bin/time time nodes
 /usr/share/keyrings/debian-archive-keyring.gpg debian-archive-keyring nodes
-/usr/include/stdio.h libc6-dev build
-/usr/sbin/slapd slapd directory
-ldapsearch ldap-utils directory
-ssh openssh-client directory
-openssl openssl directory
+/usr/sbin/slapd slapd nodes
+ldapsearch ldap-utils nodes
+ssh openssh-client nodes
+openssl openssl nodes
 chromium chromium page
 chromedriver chromium-driver page
 certutil libnss3-tools page
-/usr/lib/python3/dist-packages/cryptography python3-cryptography client
-dig bind9-dnsutils peers
-/usr/sbin/haproxy haproxy balancer
-/usr/lib/postgresql postgresql database
-ip iproute2 database
+dig bind9-dnsutils alerts
+/usr/lib/postgresql postgresql failover
+systemd-analyze systemd tests
+rsync rsync tests
+npm npm tests
+/usr/lib/python3/dist-packages/cryptography python3-cryptography tests
+/usr/sbin/haproxy haproxy tests
 patroni patroni soak
 etcd etcd-server soak
 /usr/lib/python3/dist-packages/etcd python3-etcd soak
+xorriso xorriso interop
 '
+
+case $goal in
+  lint) parts='build lint' ;;
+  demo) parts="build nodes ${SHOW:-} ${2:+page}" ;;
+  system | soak | interop) parts="build nodes page alerts failover join-token stacks tests $goal" ;;
+  *) fail 'usage: setup.sh [lint | demo [once] | soak | interop]' ;;
+esac
+needs() { [[ " $parts " == *" $1 "* ]]; }
 
 # The recipe of the node's file system. After any change, the next `make setup` rebuilds it.
 # sssd comes as Debian installs it: without a configuration it does not start and nothing is degraded.
 PACKAGES=systemd,systemd-sysv,dbus,iproute2,procps,less,netbase,iputils-ping,libnss-myhostname,sssd-ldap,libnss-sss,libpam-sss,openssh-server,genisoimage,mtools,jq,openssl
 recipe() {
   printf '%s\n' 2 "$SUITE" "$PACKAGES"
-}
-
-there() {
-  case $1 in
-    /*) [ -e "$1" ] ;;
-    *) command -v "$1" >/dev/null ;;
-  esac
 }
 
 as_root() { [ "$(id -u)" = 0 ]; }
@@ -72,73 +70,35 @@ as_root() { [ "$(id -u)" = 0 ]; }
 # Debian runs this before it starts a daemon.
 SAID_NO=/usr/sbin/policy-rc.d
 
-# slapd for the worker's tests and the demo, and the SSH client for the demo. Each starts its own unprivileged slapd, on
-# loopback or in its own network. Only the binary is wanted, so keep Debian from starting the service now or at boot.
-directory() {
-  local packages
-  mapfile -t packages < <(missing_for directory)
-  [ ${#packages[@]} -gt 0 ] || return 0
-  without_daemons "$SAID_NO" install_packages "${packages[@]}" || return 1
-  if command -v update-rc.d >/dev/null; then update-rc.d slapd disable >>target/setup.log 2>&1 || true; fi
-}
-
-# HAProxy for the test of the PROXY protocol, which starts its own. As with slapd, only the binary is wanted.
-balancer() {
-  [ -n "$(missing_for balancer)" ] || return 0
-  without_daemons "$SAID_NO" install_packages haproxy || return 1
-  if command -v update-rc.d >/dev/null; then update-rc.d haproxy disable >>target/setup.log 2>&1 || true; fi
-}
-
-# PostgreSQL for the tests of failover, and Patroni for those of `make soak`. They start their own servers.
-database() {
-  local packages service
-  mapfile -t packages < <(missing_for database && missing_for "$goal")
-  [ ${#packages[@]} -gt 0 ] || return 0
-  without_daemons "$SAID_NO" install_packages "${packages[@]}" || return 1
-  for service in "${packages[@]}"; do update-rc.d "${service%-server}" disable >>target/setup.log 2>&1 || true; done
-}
-
-# A headless browser for the page's tests and the demo, and certutil, which imports the demo's root into it.
-page() {
-  local packages
-  mapfile -t packages < <(missing_for page)
-  [ ${#packages[@]} -gt 0 ] || return 0
-  install_packages "${packages[@]}"
-}
-
-# For the independent client in tests/client.
-client() {
-  [ -z "$(missing_for client)" ] || install_packages python3-cryptography
-}
-
-# Installs packages, refreshing the lists if the first attempt fails. For a package with a daemon, use without_daemons.
-install_packages() {
-  [ -n "$*" ] || return 0
-  if ! as_root; then
-    say "missing: $*"
-    say "fix: run 'sudo make setup', or as root: apt-get install $*"
-    return 1
-  fi
-  if ! command -v apt-get >/dev/null; then
-    say "missing: $*"
-    say "fix: this machine has no apt-get; install the packages above with its package manager, or use a Debian machine"
-    return 1
-  fi
-  local try='apt-get install -y -q --no-install-recommends'
-  export DEBIAN_FRONTEND=noninteractive
-  $try "$@" >target/setup.log 2>&1 && { say "installed $*"; return 0; }
-  apt-get update -q >>target/setup.log 2>&1 || true
-  $try "$@" >>target/setup.log 2>&1 && { say "installed $*"; return 0; }
-  say "could not install $* (see target/setup.log)"
-  return 1
-}
-
-missing_for() {
-  local command package purpose
-  while read -r command package purpose; do
+missing_packages() {
+  local command package part
+  while read -r command package part; do
     # "if" rather than "&&": a false last line would fail the loop and trigger errexit.
-    if [ "$purpose" = "$1" ] && ! there "$command"; then printf '%s\n' "$package"; fi
-  done <<<"$NEEDED" | sort -u
+    if needs "${part:-none}" && ! [ -e "$command" ] && ! command -v "$command" >/dev/null; then echo "$package"; fi
+  done <<<"$NEEDED"
+  # Where the host itself runs systemd, nodes are started by its systemd-nspawn.
+  if needs nodes && [ -d /run/systemd/system ] && ! command -v systemd-nspawn >/dev/null; then echo systemd-container; fi
+  if needs alerts && ! python3 -c 'import ensurepip, venv' 2>/dev/null; then echo python3-venv; fi
+}
+
+# Refreshes the lists if the first attempt fails.
+apt_install() {
+  local install=(env DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends "$@")
+  "${install[@]}" || { apt-get update -q; "${install[@]}"; }
+}
+
+# Tests start their own servers, so none that is installed here starts now or at boot.
+install_packages() {
+  local package
+  [ $# -gt 0 ] || return 0
+  if ! as_root || ! command -v apt-get >/dev/null; then fail "Debian packages are missing. Install them as root: apt-get install $*"; fi
+  without_daemons "$SAID_NO" apt_install "$@" >>target/setup.log 2>&1 || fail "cannot install $*; see target/setup.log"
+  for package; do
+    case $package in
+      slapd | haproxy | postgresql | patroni | etcd-server) update-rc.d "${package%-server}" disable >>target/setup.log 2>&1 || true ;;
+    esac
+  done
+  say "installed $*"
 }
 
 # shellcheck source=debian/debian-root.sh
@@ -164,23 +124,13 @@ node_root() {
   local SUITE=$1 root=$2 want start
   want=$(recipe | cksum)
   if [ -d "$root" ] && [ "$(cat "$root.recipe" 2>/dev/null)" = "$want" ]; then
-    say "node file system is up to date ($root)"
     return 0
   fi
-  if ! as_root; then
-    say 'creating the node file system needs root'
-    say "fix: run 'sudo make setup'"
-    return 1
-  fi
-  command -v mmdebstrap >/dev/null || return 1
   say "creating the node file system: Debian $SUITE in $root (about a minute, first time only)"
   start=$SECONDS
-  : >target/setup.log
   if ! { mirror=$(debian_mirror) && bootstrap "$root.new" "$mirror"; } && ! bootstrap "$root.new" ''; then
     rm -rf --one-file-system "$root.new"
-    say 'mmdebstrap failed (see target/setup.log)'
-    say 'fix: check that this machine can reach a Debian mirror and may mount and chroot, then run make setup again'
-    return 1
+    fail 'mmdebstrap failed; see target/setup.log. It must reach a Debian mirror, and be allowed to mount and chroot.'
   fi
   rm -f "$root.recipe"
   rm -rf --one-file-system "$root"
@@ -192,14 +142,10 @@ node_root() {
 # unpack_tool PACKAGE unpacks a server into target/tools. It is not installed, so no service starts.
 unpack_tool() {
   [ -x "target/tools/usr/bin/$1" ] && return 0
-  command -v apt-get >/dev/null && command -v dpkg-deb >/dev/null || return 1
   local dir=target/tools.new
   rm -rf $dir && mkdir -p $dir/deb
-  if ! (cd $dir/deb && apt-get download -q "$1" >>../../setup.log 2>&1); then
-    rm -rf $dir
-    return 1
-  fi
-  dpkg-deb -x $dir/deb/*.deb target/tools || return 1
+  (cd $dir/deb && apt-get download -q "$1" >>../../setup.log 2>&1) || fail "cannot download $1; see target/setup.log"
+  dpkg-deb -x $dir/deb/*.deb target/tools
   rm -rf $dir
   say "unpacked $1 in target/tools; it was not started"
 }
@@ -219,14 +165,14 @@ cargo_tool() {
   if ! is_installed; then
     say "building $name $version (several minutes, first time only)"
     rm -f "$program"
-    qualification/cargo.sh install --locked --force --root target/tools "$name@$version" >>target/setup.log 2>&1 || return 1
+    qualification/cargo.sh install --locked --force --root target/tools "$name@$version" >>target/setup.log 2>&1 ||
+      fail "cannot build $name; see target/setup.log"
   fi
   say "installed $name $version in target/tools/bin"
 }
 
 # A suite's Docker engine and a tiny image's content, which tests start inside a node. Unpacked, so nothing runs on this machine.
 docker_engine() { tool_root "target/docker-$1" "$1" "$2,busybox-static" --variant=extract; }
-stack_engine() { docker_engine trixie docker.io,docker-cli,docker-compose,docker-registry; }
 
 # These only answer tests, and compile faster without inlining and debug information.
 GO_OPTIONS=(-gcflags='all=-l -dwarf=false' -ldflags=-w)
@@ -235,14 +181,14 @@ GO_OPTIONS+=(-tags 'noazurekms,notpmkms,nobadger,nobbolt,nomysql,nopgx')
 # By default, the compiler spends a fifth of its time collecting garbage.
 export GOGC=400
 
-# go_tool NAME PACKAGE VERSION builds a server that Debian has no package of into target/tools, if Go is installed.
+# go_tool NAME PACKAGE VERSION builds a server that Debian has no package of into target/tools.
 go_tool() {
   local name=$1 package=$2 version=$3
   [ "$(cat "target/tools/$name.version" 2>/dev/null)" = "$version" ] && [ -x "target/tools/$name" ] && return 0
-  command -v go >/dev/null || return 1
   say "building $name $version (a few minutes, first time only)"
   mkdir -p target/tools
-  GOBIN="$PWD/target/tools" GOFLAGS=-mod=mod CGO_ENABLED=0 go install "${GO_OPTIONS[@]}" "$package@$version" >>target/setup.log 2>&1 || return 1
+  GOBIN="$PWD/target/tools" GOFLAGS=-mod=mod CGO_ENABLED=0 go install "${GO_OPTIONS[@]}" "$package@$version" >>target/setup.log 2>&1 ||
+    fail "cannot build $name; see target/setup.log"
   printf '%s\n' "$version" >"target/tools/$name.version"
   callers target/tools
   say "built $name in target/tools; it was not started"
@@ -253,9 +199,9 @@ choria_peer() {
   local want
   want=$(cat tests/choria/* | cksum)
   [ "$(cat target/tools/choria-peer.version 2>/dev/null)" = "$want" ] && [ -x target/tools/choria-peer ] && return 0
-  command -v go >/dev/null || return 1
   mkdir -p target/tools
-  CGO_ENABLED=0 go -C tests/choria build "${GO_OPTIONS[@]}" -buildvcs=false -o "$PWD/target/tools/choria-peer" . >>target/setup.log 2>&1 || return 1
+  CGO_ENABLED=0 go -C tests/choria build "${GO_OPTIONS[@]}" -buildvcs=false -o "$PWD/target/tools/choria-peer" . >>target/setup.log 2>&1 ||
+    fail 'cannot build tests/choria; see target/setup.log'
   printf '%s\n' "$want" >target/tools/choria-peer.version
   callers target/tools
 }
@@ -266,37 +212,23 @@ python_tools() {
   local want dir=target/$1
   want=$(cksum <"tests/$1.txt")
   [ "$(cat "$dir/recipe" 2>/dev/null)" = "$want" ] && [ -x "$dir/bin/python" ] && return 0
-  if ! python3 -c 'import ensurepip, venv' 2>/dev/null; then
-    install_packages python3 python3-venv || return 1
-  fi
   say "installing Python packages in $dir (under a minute, first time only)"
   rm -rf --one-file-system "$dir"
   if ! { python3 -m venv "$dir" && timeout 600 "$dir/bin/pip" install -q --disable-pip-version-check --only-binary :all: \
     --require-hashes -r "tests/$1.txt"; } >>target/setup.log 2>&1; then
-    rm -rf --one-file-system "$dir"
-    return 1
+    fail "cannot install the Python packages of tests/$1.txt; see target/setup.log"
   fi
   printf '%s\n' "$want" >"$dir/recipe"
   callers "$dir"
 }
 
-# The connector's peers, except AdGuard Home. ntfy is unpacked, so that no service starts.
-peers() {
-  { [ -z "$(missing_for peers)" ] || install_packages bind9-dnsutils; } && python_tools peers && as_root &&
-    tool_root target/ntfy trixie ntfy --variant=extract
-}
-
-needs_peers() { [ "$goal" != demo ] || [ "${SHOW:-}" = alerts ]; }
-
 # axe-core tests the page's accessibility. npm installs the version pinned in tests/browser/axe. It is never shipped.
 axe() {
   local from=tests/browser/axe dir=target/axe
   cmp -s $from/package-lock.json $dir/recipe && [ -f $dir/node_modules/axe-core/axe.min.js ] && return 0
-  command -v npm >/dev/null || return 1
   rm -rf --one-file-system $dir && mkdir -p $dir && cp $from/package.json $from/package-lock.json $dir/
   if ! (cd $dir && timeout 300 npm ci --no-audit --no-fund --ignore-scripts) >>target/setup.log 2>&1; then
-    rm -rf --one-file-system $dir
-    return 1
+    fail 'cannot install axe-core; see target/setup.log'
   fi
   cp $from/package-lock.json $dir/recipe
   callers $dir
@@ -310,100 +242,49 @@ callers() {
   fi
 }
 
-if [ "$goal" = demo ] && ! as_root; then
-  say 'the demo needs root: it creates namespaces and mounts for a real node'
-  say "fix: run 'sudo make demo', or the same command as root"
-  exit 1
-fi
+! needs nodes || as_root || fail 'container nodes need root, for their namespaces and mounts. Run the same command with sudo.'
+! needs alerts || command -v go >/dev/null || fail 'Go is missing, which builds some servers that tests talk to. Install Go 1.25 or later.'
+qualification/cargo.sh --version >/dev/null 2>&1 ||
+  fail "cargo, or the toolchain that rust-toolchain.toml names, is missing for $(id -un). Install Rust with rustup."
 mkdir -p target
 callers target
-if ! [ -w target ]; then
-  say "$(id -un) cannot write to target/: it belongs to another user"
-  say "fix: run 'sudo make setup', or take ownership: sudo chown -R $(id -un) target"
-  exit 1
-fi
+[ -w target ] || fail "target/ belongs to another user. Take it over: sudo chown -R $(id -un) target"
 # Lock the directory itself: a lock file would belong to the first user who ran this.
 exec 9<target
 flock 9 # two makes at once: the second finds everything done
 no_leftover "$SAID_NO"
+rm -f target/setup.log && touch target/setup.log && callers target/setup.log
 
-mapfile -t packages < <(missing_for build)
-if [ ${#packages[@]} -gt 0 ]; then
-  install_packages "${packages[@]}"
-fi
+mapfile -t packages < <(missing_packages)
+install_packages "${packages[@]}"
+if needs lint; then cargo_tool cargo-deny 0.19.0; fi
+needs nodes || exit 0
 
-nodes=yes
-mapfile -t packages < <({ missing_for nodes; missing_for units; } | sort -u)
-# Where the host itself runs systemd, nodes are started by its systemd-nspawn.
-if [ -d /run/systemd/system ] && ! there systemd-nspawn; then
-  packages+=(systemd-container)
-fi
-if [ ${#packages[@]} -gt 0 ]; then
-  install_packages "${packages[@]}" || nodes=no
-fi
-unpack_tool prometheus-node-exporter || say 'prometheus-node-exporter is unavailable: make bench skips the comparison with it'
-if [ "$goal" != demo ]; then
-  cargo_tool cargo-nextest 0.9.132 || { say 'make test needs cargo-nextest (see target/setup.log); make quick does not' && exit 1; }
-  cargo_tool cargo-deny 0.19.0 || say 'cargo-deny is unavailable (see target/setup.log): make lint will not run'
-fi
-if [ "$goal" = interop ]; then
-  there xorriso || install_packages xorriso
-  go_tool grpcurl github.com/fullstorydev/grpcurl/cmd/grpcurl v1.9.3 || { say 'make interop needs Go, to build grpcurl' && exit 1; }
-  exit 0
-fi
+go_tools() {
+  if needs alerts; then go_tool AdGuardHome github.com/AdguardTeam/AdGuardHome v0.107.71; fi
+  if needs tests; then
+    go_tool step-ca github.com/smallstep/certificates/cmd/step-ca v0.30.2
+    choria_peer
+  fi
+  if needs interop; then go_tool grpcurl github.com/fullstorydev/grpcurl/cmd/grpcurl v1.9.3; fi
+}
 # These compile while the rest downloads and unpacks.
-[ "$goal" = demo ] || go_tool step-ca github.com/smallstep/certificates/cmd/step-ca v0.30.2 ||
-  say 'step-ca is unavailable (it needs Go and its module): tests of it are skipped' &
-[ "$goal" = demo ] || choria_peer ||
-  say "Choria's library is unavailable (it needs Go and its module): tests against it are skipped" &
-! needs_peers || go_tool AdGuardHome github.com/AdguardTeam/AdGuardHome v0.107.71 ||
-  say 'AdGuard Home is unavailable (it needs Go and its module): tests of DNS records are skipped' &
-node_root trixie target/node-root || nodes=no
-node_root bookworm target/node-root-bookworm || nodes=no
-if [ "$goal" != demo ] || [ "${SHOW:-}" = join-token ]; then
-  PACKAGES=$PACKAGES,cloud-init node_root trixie target/node-root-cloud-init || nodes=no
+go_tools &
+node_root trixie target/node-root
+node_root bookworm target/node-root-bookworm
+if needs join-token; then PACKAGES=$PACKAGES,cloud-init node_root trixie target/node-root-cloud-init; fi
+if needs stacks; then docker_engine trixie docker.io,docker-cli,docker-compose,docker-registry; fi
+if needs alerts; then
+  python_tools peers
+  tool_root target/ntfy trixie ntfy --variant=extract
 fi
-directory=yes
-directory || directory=no
-# Only a test calls it: a demo does not wait for it.
-[ "$goal" = demo ] || python_tools schemathesis || say 'schemathesis is unavailable (it needs python3-venv and PyPI): its test of the API is skipped'
-[ "$goal" = demo ] || axe || say 'axe-core is unavailable (it needs npm and its registry): its test of the page is skipped'
-[ "$goal" = demo ] || ! as_root ||
-  { docker_engine bookworm docker.io && stack_engine && image_base target/image-base; } ||
-  say 'cannot download Docker: tests of containers are skipped'
-[ "$goal" != demo ] || [ "${SHOW:-}" != stacks ] || stack_engine || say 'cannot download Docker: the scene will fail'
-[ "$goal" = demo ] || unpack_tool caddy || say 'cannot download Caddy: the test behind a reverse proxy is skipped'
-[ "$goal" = demo ] || ! as_root || tool_root target/integrations trixie ansible-core,prometheus,pssh --variant=extract ||
-  say 'cannot download Ansible, Prometheus and parallel-ssh: their tests are skipped'
-[ "$goal" = demo ] || client || say 'cannot install python3-cryptography: the test of the independent client is skipped'
-[ "$goal" = demo ] || balancer || say 'cannot install haproxy: the test behind a real load balancer is skipped'
-{ [ "$goal" = demo ] && [ "${SHOW:-}" != failover ]; } || database || say 'cannot install PostgreSQL: the tests of failover are skipped'
-! needs_peers || peers || say "cannot install ntfy, dig or the Python packages in tests/peers.txt: tests of the connector's peers are skipped"
-page=yes
-page || page=no
-callers target/setup.log 2>/dev/null || true
-wait
-if ! qualification/cargo.sh --version >/dev/null 2>&1; then
-  say "missing: cargo, or the toolchain that rust-toolchain.toml names, for $(id -un)"
-  say 'fix: install Rust with rustup, check that cargo --version works here, then run the same command again'
-  exit 1
+if needs tests; then
+  docker_engine bookworm docker.io
+  image_base target/image-base
+  tool_root target/integrations trixie ansible-core,prometheus,pssh --variant=extract
+  unpack_tool caddy
+  unpack_tool prometheus-node-exporter
+  python_tools schemathesis
+  axe
 fi
-if [ $directory = no ]; then
-  say 'slapd, ldap-utils, openssh-client or openssl is unavailable: tests of the directory are skipped and make demo will not run'
-fi
-if [ $page = no ]; then
-  say 'chromium, chromium-driver or libnss3-tools is unavailable: tests of the page in a browser are skipped and make demo ONCE=1 will not run'
-fi
-if [ $nodes$directory != yesyes ] && [ "$goal" = demo ]; then
-  say 'the demo needs the above'
-  exit 1
-fi
-if [ "$page$goal$once" = nodemoonce ]; then
-  say 'make demo ONCE=1 needs the above; make demo without ONCE=1 does not'
-  exit 1
-fi
-if [ $nodes = no ]; then
-  say 'ready to build and test; without the above there are no container nodes: their tests are skipped and make demo will not run'
-else
-  say 'ready'
-fi
+wait $!

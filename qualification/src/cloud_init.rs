@@ -5,8 +5,8 @@ use std::{fs, io};
 use crate::node::Node;
 use crate::packages::Suite;
 use crate::quickstart::{Lab, Quickstart};
-use crate::skip::workspace;
 use crate::terminal::Terminal;
+use crate::workspace;
 
 /// The owner's computer, which serves the packages under the name that the guides use.
 const HOSTS_LINE: &str = "10.73.0.12 packages.example.org\n";

@@ -30,8 +30,8 @@ use nix::sys::signalfd::{SfdFlags, SignalFd};
 use crate::network::NetworkError;
 use crate::node::{MissingPrerequisite, NodeError};
 use crate::preflight::check_site_support;
-use crate::skip::workspace;
 use crate::wait::wait_every;
+use crate::workspace;
 
 use self::demo_dir::{DemoDir, GROUP, STEP_CA};
 use self::machine::ManagedNode;
@@ -216,8 +216,6 @@ pub enum DemoError {
         output: String,
     },
 }
-
-pub use page::check_browser as page_possible;
 
 /// A running fleet with one Managed node.
 pub struct RunningDemo {

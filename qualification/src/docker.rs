@@ -5,8 +5,8 @@ use std::time::Duration;
 use std::{fs, io};
 
 use crate::node::Node;
-use crate::skip::workspace;
 use crate::wait::wait_every;
+use crate::workspace;
 
 const PROGRAMS: [&str; 6] = ["dockerd", "docker", "containerd", "containerd-shim-runc-v2", "runc", "busybox"];
 /// Where Compose is, below a node's root and below an unpacked Docker.
@@ -29,25 +29,23 @@ pub const START_REGISTRY: &str = r#"set -e
         sleep 0.1
     done"#;
 
-/// Installs the Docker of the node's suite and a static busybox, and starts Docker. Returns false if they were not unpacked.
-pub fn install(node: &Node) -> io::Result<bool> {
+/// Installs the Docker of the node's suite and a static busybox, and starts Docker.
+pub fn install(node: &Node) -> io::Result<()> {
     let unpacked = workspace().join(node.shell(". /etc/os-release; printf target/docker-$VERSION_CODENAME")?);
     for program in PROGRAMS {
         let places = ["bin", "usr/bin", "usr/sbin"].map(|dir| unpacked.join(dir).join(program));
-        let Some(path) = places.iter().find(|path| path.is_file()) else { return Ok(false) };
+        let missing = || io::Error::other(format!("{} has no {program}; run make setup", unpacked.display()));
+        let path = places.iter().find(|path| path.is_file()).ok_or_else(missing)?;
         copy_program(path, &node.root().join("usr/bin").join(program))?;
     }
-    start(node).map(|()| true)
+    start(node)
 }
 
-/// Installs trixie's Compose, since bookworm's is too old for stacks. Returns false if it was not unpacked.
-pub fn install_compose(node: &Node) -> io::Result<bool> {
+/// Installs trixie's Compose, since bookworm's is too old for stacks.
+pub fn install_compose(node: &Node) -> io::Result<()> {
     let plugin = workspace().join("target/docker-trixie").join(COMPOSE_PLUGIN);
-    if !plugin.is_file() {
-        return Ok(false);
-    }
     node.shell(&format!("umask 022; mkdir -p $(dirname /{COMPOSE_PLUGIN})"))?;
-    copy_program(&plugin, &node.root().join(COMPOSE_PLUGIN)).map(|()| true)
+    copy_program(&plugin, &node.root().join(COMPOSE_PLUGIN))
 }
 
 /// The agent may run the program as soon as it exists, so it gets its name only when it is whole, as with dpkg.

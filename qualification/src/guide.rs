@@ -5,7 +5,7 @@
 
 use std::{fs, io};
 
-use crate::skip::workspace;
+use crate::workspace;
 
 /// Blocks in these languages show output or data. Any other must be run, or marked.
 const NOT_TYPED: [&str; 2] = ["text", "json"];

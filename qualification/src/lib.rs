@@ -21,7 +21,12 @@ pub mod provisioning;
 pub mod qemu;
 pub mod quickstart;
 pub mod run_as;
-pub mod skip;
 pub mod supervisor;
 pub mod terminal;
 pub mod wait;
+
+/// The top of the workspace this crate was built from.
+pub fn workspace() -> &'static std::path::Path {
+    let here = std::path::Path::new(env!("CARGO_MANIFEST_DIR"));
+    here.parent().unwrap_or(here)
+}

@@ -14,7 +14,7 @@ use lucia_qualification::qemu::{self, QualifyOptions};
 use lucia_qualification::quickstart::{Lab, Quickstart, QuickstartFigures};
 use lucia_qualification::run_as::RunAs;
 use lucia_qualification::supervisor::{BootPlan, become_init, supervise};
-use lucia_qualification::{network, skip};
+use lucia_qualification::{network, workspace};
 
 #[derive(Parser)]
 #[command(name = "lucia-qualification", about = "Run Lucia Nodes on real machines: container nodes, the demo and QEMU")]
@@ -190,7 +190,7 @@ fn quickstart(repository: Option<PathBuf>, suite: Suite, servers: u8, scene: Opt
         &format!("Preparing packages and bare {suite:?} machines for the README's first block (about a minute)."),
     );
     let repository = repository.map_or_else(|| packages::repository(&helper.with_file_name("")), Ok)?;
-    let dir = skip::workspace().join(format!("target/quickstart-{}", std::process::id()));
+    let dir = workspace().join(format!("target/quickstart-{}", std::process::id()));
     let lab = Lab::new(&helper, &dir, &repository)?;
     let figures = Quickstart::run(&lab, suite, servers, Some(&screen))
         .and_then(|mut fleet| scene.map_or(Ok(()), |play| play(&lab, &mut fleet, &screen)).map(|()| fleet.figures));
@@ -205,7 +205,7 @@ fn quickstart(repository: Option<PathBuf>, suite: Suite, servers: u8, scene: Opt
 }
 
 fn measure_agent(heartbeats: u8, json: bool, dir: Option<PathBuf>, bin: Option<PathBuf>) -> Result<(), Failure> {
-    let target = skip::workspace().join("target");
+    let target = workspace().join("target");
     let figures = demo::measure::measure(
         &Options {
             once: true,
@@ -237,7 +237,7 @@ fn shell(
 ) -> Result<ExitCode, Failure> {
     check_node_support()?;
     let is_persistent = upper.is_some();
-    let upper = upper.unwrap_or_else(|| skip::workspace().join(format!("target/node-shell-{}", std::process::id())));
+    let upper = upper.unwrap_or_else(|| workspace().join(format!("target/node-shell-{}", std::process::id())));
     let node = Node::boot(NodeSpec {
         helper: std::env::current_exe()?,
         name: "shell".into(),

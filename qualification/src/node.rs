@@ -103,7 +103,7 @@ pub struct Node {
 
 /// Where `make setup` unpacks Ansible, Prometheus and parallel-ssh for nodes, which reach no mirror.
 pub fn unpacked_tools() -> PathBuf {
-    crate::skip::workspace().join("target/integrations")
+    crate::workspace().join("target/integrations")
 }
 
 impl Node {

@@ -12,7 +12,7 @@ use std::time::Duration;
 use crate::node::NodeSpec;
 use crate::preflight::{MissingPrerequisite, node_root};
 use crate::program::Program;
-use crate::skip::workspace;
+use crate::workspace;
 
 /// Where a [`bare_spec`] node sees the repository.
 pub const REPOSITORY: &str = "/srv/lucia";

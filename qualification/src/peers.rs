@@ -16,8 +16,8 @@ use serde_json::Value;
 use crate::node::Node;
 use crate::preflight::MissingPrerequisite;
 use crate::program::Program;
-use crate::skip::workspace;
 use crate::wait::wait_every;
+use crate::workspace;
 
 /// The password of the user `lucia` on every peer.
 pub const PASSWORD: &str = "peer password";

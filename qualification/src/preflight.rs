@@ -8,7 +8,7 @@ use nix::sched::{CloneFlags, unshare};
 
 use crate::cgroup;
 use crate::program::{PATH, Program};
-use crate::skip::workspace;
+use crate::workspace;
 
 /// What a machine lacks for container nodes.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

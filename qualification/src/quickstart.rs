@@ -12,8 +12,8 @@ use crate::demo::timeline::{Actor, Timeline, now};
 use crate::network::Network;
 use crate::node::{Node, NodeSpec};
 use crate::packages::{self, Suite};
-use crate::skip::workspace;
 use crate::terminal::Terminal;
+use crate::workspace;
 
 /// The controller's URL in the README.
 pub const URL: &str = "https://controller.example.org:8443";
@@ -47,6 +47,16 @@ impl Lab {
     /// Returns the machines' network.
     pub const fn network(&self) -> &Network {
         &self.network
+    }
+
+    /// Returns the directory of the machines' disks.
+    pub fn dir(&self) -> &Path {
+        &self.dir
+    }
+
+    /// Returns the repository that the machines see.
+    pub fn repository(&self) -> &Path {
+        &self.repository
     }
 
     /// A machine that resolves the controller's name to machine number 1.
@@ -127,7 +137,7 @@ impl Quickstart {
         fleet.type_lines(first_block("README.md")?, screen).map(|()| fleet)
     }
 
-    /// Boots the machines, with nothing of Lucia on them.
+    /// Boots the machines. Nothing of Lucia is on them, unless the lab has their disks from an earlier boot.
     pub fn boot(lab: &Lab, suite: Suite, servers: u8) -> io::Result<Self> {
         let server = |number: u8| {
             let name = format!("web-{number}");
@@ -140,7 +150,7 @@ impl Quickstart {
             root_sha256: String::new(),
             figures: QuickstartFigures::default(),
         };
-        Terminal::open(&fleet.laptop, "root", &format!("useradd --create-home {OWNER}"))?.finish()?;
+        fleet.laptop.shell(&format!("test -d /home/{OWNER} || useradd --create-home {OWNER}"))?;
         Ok(fleet)
     }
 

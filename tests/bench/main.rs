@@ -41,7 +41,7 @@ fn run() -> Result<(), Failure> {
     let arguments: Vec<String> = std::env::args().collect();
     let option = |name: &str| arguments.iter().skip_while(|argument| *argument != name).nth(1);
     let size = if arguments.iter().any(|argument| argument == "--quick") { Size::Quick } else { Size::Full };
-    let target = lucia_qualification::skip::workspace().join("target");
+    let target = lucia_qualification::workspace().join("target");
     let bin = option("--programs").map_or_else(|| target.join("programs"), PathBuf::from).canonicalize()?;
     let names = GROUPS.map(|group| group.name);
     let only = option("--only").map_or_else(|| names.to_vec(), |only| only.split(',').collect());

@@ -11,7 +11,6 @@ mod size;
 mod trace;
 mod waiting_nodes;
 
-use lucia_qualification::skip;
 use lucia_tests::sim::Failure;
 
 use crate::figures::Figures;
@@ -25,7 +24,7 @@ fn run_group(name: &str) -> Result<(), Failure> {
     let mut figures = Figures::default();
     group.run(&bin, Size::Tiny, &mut figures)?;
     if let Some(reason) = figures.skipped.first() {
-        return Ok(skip::record(&format!("bench-{name}"), reason)?);
+        return Err(format!("the group {name} skipped {reason}").into());
     }
     if figures.rows.is_empty() || figures.rows.iter().any(|row| row.value.is_nan()) {
         return Err(format!("the group {name} has no figures, or one that is not a number").into());

@@ -11,7 +11,7 @@ use lucia_tests::programs::{Scratch, run};
 use lucia_worker::config::Settings;
 use lucia_worker::cycle::Worker;
 
-use crate::second::{built_programs_dir, skip};
+use crate::real_programs::programs_dir;
 
 const NOW: UnixTime = UnixTime::from_secs(1_795_982_400);
 
@@ -172,10 +172,7 @@ fn nothing_is_signed_on_a_journal_that_was_forged() {
 /// In the built program, `once` refuses, says why, and exits with the code in its man page.
 #[test]
 fn the_program_itself_signs_nothing_for_an_enemy() {
-    let Some(bin) = built_programs_dir() else {
-        skip("hostile-queue", "no built programs beside this test; `make test` builds them first");
-        return;
-    };
+    let bin = programs_dir();
     let (program, now) = (bin.join("lucia-enrollment-worker"), now());
     let mut story = QueueFixture::new(now);
     let config = story.scratch.path().join("worker.toml");

@@ -41,8 +41,8 @@ mod versions;
 mod years;
 
 mod system {
+    mod alone;
     mod disks;
     mod failover;
-    mod flood;
     mod stacks;
 }

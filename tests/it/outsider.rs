@@ -26,12 +26,11 @@ use lucia_tests::sim::{Dialer, Failure, SimNode};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
-use crate::second::{built_programs_dir, skip};
+use crate::real_programs::programs_dir;
 
 /// Debian's own, which sees python3-cryptography.
 const PYTHON: &str = "/usr/bin/python3";
 const HOSTNAME: &str = "outsider";
-const NO_PROGRAMS: &str = "no built programs beside this test; `make test` builds them first";
 
 /// A controller, a worker, and the directory of an owner's luciactl. A test that fails prints all their logs.
 struct Fleet {
@@ -164,66 +163,6 @@ fn certificate_hash(file: &Value) -> String {
     Digest::of(&pem::decode_many(chain, "CERTIFICATE", CHAIN_PEM_MAX, CHAIN_CERTIFICATES_MAX).unwrap()[0]).to_string()
 }
 
-#[tokio::test]
-async fn independent_client_joins_renews_runs_an_order_and_leaves() {
-    let Some(bin) = built_programs_dir() else { return skip("outsider", NO_PROGRAMS) };
-    if run(Path::new(PYTHON), &["-c", "import cryptography"]).is_err() {
-        return skip("outsider", "python3-cryptography is missing; `make setup` installs it");
-    }
-    let fleet = Fleet::up(&bin, "owner").await;
-    let alice = fleet.first_owner();
-    fleet.run_luciactl(&["window", "open", "--minutes", "10"]).unwrap();
-
-    let mut client = fleet.client(1, &[]);
-    let discovered = wait_for_event(&mut client, &[("event", "discovered")]);
-    let hex = discovered["fingerprint"].as_str().unwrap();
-    let node: Fingerprint = hex.parse().unwrap();
-    let code = node.verification_code();
-    fleet.run_luciactl(&["approve", code.as_str(), "--fingerprint", hex, "--hostname", HOSTNAME, "--yes"]).unwrap();
-    wait_for_event(&mut client, &[("event", "heartbeat")]);
-    assert_eq!(fleet.machine()["phase"], "Managed");
-    let file = |dir: &str| format!("{dir}/{}.json", node.node_id());
-    let mut first = fleet.json(&file("worker/receipts"));
-    wait_for_event(&mut client, &[("event", "certificate"), ("sha256", &certificate_hash(&first))]);
-    client.terminate();
-
-    // What two days would do: the worker sees five days left, and the controller has dropped the answered request.
-    first["notAfter"] = lucia_daemon::clock::now().plus(Duration::from_secs(5 * 86_400)).to_string().into();
-    fs::write(fleet.site.file(&file("worker/receipts")), first.to_string()).unwrap();
-    fs::remove_file(fleet.site.file(&file("controller/nodes/enrollment-requests"))).unwrap();
-    let (ran, offer) = (fleet.site.file("ran"), fleet.site.file("forged.json"));
-    let forged = fleet.forged(alice, node, &format!("echo forged >>{ran}\n"));
-    fs::write(&offer, forged.to_bytes().unwrap()).unwrap();
-
-    let mut client = fleet.client(2, &["--renew", "--offer", &offer]);
-    let renewed = wait("a new certificate from the worker", || {
-        assert!(!client.has_ended(), "the client ended before it renewed");
-        Some(fleet.json(&file("worker/receipts")))
-            .filter(|receipt| certificate_hash(receipt) != certificate_hash(&first))
-    });
-    assert_eq!(renewed["csrSha256"], first["csrSha256"], "the client must send the same CSR");
-    wait_for_event(&mut client, &[("event", "heartbeat"), ("certificate", &certificate_hash(&renewed))]);
-    let record = lucia_tests::database::rows(&fleet.site.dir.path().join("controller"), "node_records").unwrap();
-    let record = serde_json::from_str(record.values().next().unwrap()).unwrap();
-    assert_eq!(certificate_hash(&record), certificate_hash(&renewed));
-    wait_for_event(
-        &mut client,
-        &[("event", "order"), ("id", &forged.id().to_string()), ("refused", "signature_invalid")],
-    );
-
-    // luciactl succeeds once the controller has stored a successful result, and prints the output from there.
-    let script = fleet.site.file("script.sh");
-    fs::write(&script, format!("echo signed >>{ran}\necho \"the answer is $((6 * 7))\"\n")).unwrap();
-    let printed = fleet.run_luciactl(&["exec", "--node", HOSTNAME, &script, "--yes"]).unwrap();
-    assert!(printed.contains("the answer is 42"), "{printed}");
-    wait_for_event(&mut client, &[("event", "result")]);
-    client.terminate();
-    assert_eq!(fs::read_to_string(ran).unwrap(), "signed\n");
-
-    assert_eq!(fleet.client(3, &["--leave"]).wait_for_exit().and_then(|status| status.code()), Some(0));
-    assert!(fleet.machine()["leftAt"].is_string(), "{}", fleet.machine());
-}
-
 /// One `enroll` call: its status, and what it says that it waits for.
 async fn enroll(dialer: &Dialer, node: &mut SimNode, task_id: &TaskId) -> (u16, Option<String>) {
     // Under ten proofs a second.
@@ -243,7 +182,7 @@ async fn enroll(dialer: &Dialer, node: &mut SimNode, task_id: &TaskId) -> (u16, 
 
 #[tokio::test]
 async fn pending_response_says_who_it_waits_for() {
-    let Some(bin) = built_programs_dir() else { return skip("outsider", NO_PROGRAMS) };
+    let bin = programs_dir();
     let fleet = Fleet::up(&bin, "operator").await;
     fleet.site.ctl(&["window", "open", "--minutes", "10"]).unwrap();
     let dialer = Dialer::new(fleet.site.address, CONTROLLER_NAME, &fleet.site.root_pem().unwrap()).unwrap();
@@ -274,4 +213,65 @@ async fn pending_response_says_who_it_waits_for() {
     assert_eq!(seen, [(202, Some("worker".to_owned())), (202, Some("person".to_owned())), (200, None)]);
     let note = fleet.site.file(&format!("controller/nodes/enrollment-responses/{}.waiting", node.id));
     assert!(!Path::new(&note).exists());
+}
+
+mod system {
+    use super::*;
+
+    #[tokio::test]
+    async fn independent_client_joins_renews_runs_an_order_and_leaves() {
+        let bin = programs_dir();
+        let fleet = Fleet::up(&bin, "owner").await;
+        let alice = fleet.first_owner();
+        fleet.run_luciactl(&["window", "open", "--minutes", "10"]).unwrap();
+
+        let mut client = fleet.client(1, &[]);
+        let discovered = wait_for_event(&mut client, &[("event", "discovered")]);
+        let hex = discovered["fingerprint"].as_str().unwrap();
+        let node: Fingerprint = hex.parse().unwrap();
+        let code = node.verification_code();
+        fleet.run_luciactl(&["approve", code.as_str(), "--fingerprint", hex, "--hostname", HOSTNAME, "--yes"]).unwrap();
+        wait_for_event(&mut client, &[("event", "heartbeat")]);
+        assert_eq!(fleet.machine()["phase"], "Managed");
+        let file = |dir: &str| format!("{dir}/{}.json", node.node_id());
+        let mut first = fleet.json(&file("worker/receipts"));
+        wait_for_event(&mut client, &[("event", "certificate"), ("sha256", &certificate_hash(&first))]);
+        client.terminate();
+
+        // What two days would do: the worker sees five days left, and the controller has dropped the answered request.
+        first["notAfter"] = lucia_daemon::clock::now().plus(Duration::from_secs(5 * 86_400)).to_string().into();
+        fs::write(fleet.site.file(&file("worker/receipts")), first.to_string()).unwrap();
+        fs::remove_file(fleet.site.file(&file("controller/nodes/enrollment-requests"))).unwrap();
+        let (ran, offer) = (fleet.site.file("ran"), fleet.site.file("forged.json"));
+        let forged = fleet.forged(alice, node, &format!("echo forged >>{ran}\n"));
+        fs::write(&offer, forged.to_bytes().unwrap()).unwrap();
+
+        let mut client = fleet.client(2, &["--renew", "--offer", &offer]);
+        let renewed = wait("a new certificate from the worker", || {
+            assert!(!client.has_ended(), "the client ended before it renewed");
+            Some(fleet.json(&file("worker/receipts")))
+                .filter(|receipt| certificate_hash(receipt) != certificate_hash(&first))
+        });
+        assert_eq!(renewed["csrSha256"], first["csrSha256"], "the client must send the same CSR");
+        wait_for_event(&mut client, &[("event", "heartbeat"), ("certificate", &certificate_hash(&renewed))]);
+        let record = lucia_tests::database::rows(&fleet.site.dir.path().join("controller"), "node_records").unwrap();
+        let record = serde_json::from_str(record.values().next().unwrap()).unwrap();
+        assert_eq!(certificate_hash(&record), certificate_hash(&renewed));
+        wait_for_event(
+            &mut client,
+            &[("event", "order"), ("id", &forged.id().to_string()), ("refused", "signature_invalid")],
+        );
+
+        // luciactl succeeds once the controller has stored a successful result, and prints the output from there.
+        let script = fleet.site.file("script.sh");
+        fs::write(&script, format!("echo signed >>{ran}\necho \"the answer is $((6 * 7))\"\n")).unwrap();
+        let printed = fleet.run_luciactl(&["exec", "--node", HOSTNAME, &script, "--yes"]).unwrap();
+        assert!(printed.contains("the answer is 42"), "{printed}");
+        wait_for_event(&mut client, &[("event", "result")]);
+        client.terminate();
+        assert_eq!(fs::read_to_string(ran).unwrap(), "signed\n");
+
+        assert_eq!(fleet.client(3, &["--leave"]).wait_for_exit().and_then(|status| status.code()), Some(0));
+        assert!(fleet.machine()["leftAt"].is_string(), "{}", fleet.machine());
+    }
 }

@@ -33,7 +33,7 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use crate::join_tokens::alice;
-use crate::second::built_programs_dir;
+use crate::real_programs::programs_dir;
 use crate::world::{Machine, RawClient, SEEDS, Tamper, World, seeds};
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -113,7 +113,7 @@ impl Site {
     /// Returns a server with `lucia-node-provision`.
     fn machine(&self, number: u8) -> Machine {
         let machine = Machine::running(&self.world, number, &format!("edge-{number}"));
-        install_provision(&machine.path("/"), &built_programs_dir().unwrap()).unwrap();
+        install_provision(&machine.path("/"), &programs_dir()).unwrap();
         machine
     }
 
@@ -223,12 +223,8 @@ fn sh(dir: &Path, script: &str) -> String {
 struct Peer(PathBuf);
 
 impl Peer {
-    fn find(test: &str) -> Option<Self> {
-        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/tools/choria-peer");
-        if !path.exists() {
-            crate::second::skip(test, "choria-peer is not built. Fix: install Go, then run make setup");
-        }
-        path.exists().then_some(Self(path))
+    fn built() -> Self {
+        Self(Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/tools/choria-peer"))
     }
 
     fn run(&self, arguments: &[&str]) -> Result<String, String> {

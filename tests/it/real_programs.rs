@@ -11,13 +11,12 @@ use lucia_tests::sim::{Dialer, SimNode};
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 
-/// Returns the directory of the built programs, if they exist.
-pub(crate) fn programs_dir() -> Option<PathBuf> {
-    // target/debug/deps/faults-...: two up.
-    let own = std::env::current_exe().unwrap();
-    let dir = own.parent().unwrap().parent().unwrap().to_owned();
-    let needed = ["lucia-controller", "lucia-enrollment-worker", "luciactl"];
-    needed.iter().all(|name| dir.join(name).is_file()).then_some(dir)
+/// Returns the directory of the programs, which cargo builds with the workspace's tests.
+pub(crate) fn programs_dir() -> PathBuf {
+    // This test is in `deps`, and the programs are above it.
+    let dir = std::env::current_exe().unwrap().ancestors().nth(2).unwrap().to_owned();
+    assert!(dir.join("luciactl").is_file(), "the programs are not built; run make test");
+    dir
 }
 
 /// Takes the `number`th machine from discovery to the end of its installation. The window must be open.

@@ -17,29 +17,10 @@ fn code(answer: &SimResponse) -> Option<Code> {
     serde_json::from_slice::<ErrorBody>(&answer.body).ok().map(|body| body.error.code)
 }
 
-/// Returns the directory of the built programs, if they exist.
-pub(crate) fn built_programs_dir() -> Option<PathBuf> {
-    // target/debug/deps/it-...: two up.
-    let own = std::env::current_exe().unwrap();
-    let dir = own.parent().unwrap().parent().unwrap().to_owned();
-    let needed = ["lucia-controller", "lucia-enrollment-worker", "luciactl"];
-    needed.iter().all(|name| dir.join(name).is_file()).then_some(dir)
-}
-
-/// Records a skipped story for `make test` to count.
-pub(crate) fn skip(name: &str, why: &str) {
-    let notes = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../target/test-skips");
-    std::fs::create_dir_all(&notes).unwrap();
-    std::fs::write(notes.join(name), format!("{name}: {why}\n")).unwrap();
-}
-
 /// Takes three machines from discovery to heartbeats, and checks that replays are refused.
 #[tokio::test]
 async fn simulated_nodes_join_and_replays_are_refused() {
-    let Some(bin) = built_programs_dir() else {
-        skip("second", "no built programs beside this test; `make test` builds them first");
-        return;
-    };
+    let bin = programs_dir();
     let site = Site::create(&bin, "second", 64, "journal").unwrap();
     let (worker, controller) = site.up().await.unwrap();
     site.ctl(&["window", "open", "--minutes", "10"]).unwrap();

@@ -12,7 +12,7 @@ use lucia_tests::programs::{CONTROLLER_NAME, Running, Site, run};
 use lucia_tests::sim::{Dialer, SimNode};
 use serde_json::Value;
 
-use crate::second::{built_programs_dir, skip};
+use crate::real_programs::programs_dir;
 
 const PASSPHRASE: &str = "correct horse battery";
 const CONFIRM: &str = "Type yes to continue: ";
@@ -38,11 +38,8 @@ fn chmod(path: impl AsRef<Path>, mode: u32) {
 }
 
 impl Workstation {
-    fn new(name: &str) -> Option<Self> {
-        let Some(bin) = built_programs_dir() else {
-            skip(name, "no built programs beside this test; `make test` builds them first");
-            return None;
-        };
+    fn new(name: &str) -> Self {
+        let bin = programs_dir();
         let site = Site::create(&bin, name, 64, "owner").unwrap();
         for file in ["controller.toml", "worker.toml"] {
             let (text, name) = (fs::read_to_string(site.file(file)).unwrap(), format!("\"{CONTROLLER_NAME}\""));
@@ -56,7 +53,7 @@ impl Workstation {
         chmod(site.file("passphrase"), 0o600);
         let variables =
             vec![("LUCIACTL_CONFIG", site.file("alice/luciactl.toml")), ("XDG_RUNTIME_DIR", site.file("run"))];
-        Some(Self { site, variables })
+        Self { site, variables }
     }
 
     #[expect(clippy::disallowed_methods, reason = "the tests of a program start it")]
@@ -156,7 +153,7 @@ impl Workstation {
 
 #[tokio::test]
 async fn session_covers_reads_not_changes_and_ends_at_logout() {
-    let Some(mut desk) = Workstation::new("sessions") else { return };
+    let mut desk = Workstation::new("sessions");
     let running = desk.site.up().await.unwrap();
     desk.approve(&desk.with_key(&format!("{} --no-wait", desk.login_line())).unwrap());
     let config = desk.site.file("alice/luciactl.toml");
@@ -237,7 +234,7 @@ async fn session_covers_reads_not_changes_and_ends_at_logout() {
 
 #[tokio::test]
 async fn one_passphrase_lasts_until_the_key_is_locked() {
-    let Some(mut desk) = Workstation::new("unlock") else { return };
+    let mut desk = Workstation::new("unlock");
     let _running = desk.site.up().await.unwrap();
     desk.approve(&desk.with_key(&format!("{} --no-wait", desk.login_line())).unwrap());
     let dialer = Dialer::new(desk.site.address, CONTROLLER_NAME, &desk.site.root_pem().unwrap()).unwrap();
@@ -282,78 +279,80 @@ async fn one_passphrase_lasts_until_the_key_is_locked() {
     assert!(desk.needs_key("script list"));
 }
 
-#[tokio::test]
-async fn ssh_agent_key_signs_with_confirmation_unless_forwarded() {
-    let program = Path::new("/usr/bin/ssh-agent");
-    if !program.is_file() {
-        return skip("ssh-agent", "openssh-client is not installed");
-    }
-    let Some(mut desk) = Workstation::new("ssh-agent") else { return };
-    let _running = desk.site.up().await.unwrap();
-    let [key, other, askpass, prompt_log, deny, socket, sshd, forwarded] =
-        ["key", "other", "askpass", "asked", "deny", "agent", "sshd", "forwarded"].map(|name| desk.site.file(name));
-    for (kind, file) in [("ecdsa", &key), ("ed25519", &other)] {
-        run(Path::new("ssh-keygen"), &["-q", "-t", kind, "-N", "", "-f", file]).unwrap();
-    }
-    fs::write(&askpass, format!("#!/bin/sh\necho >>{prompt_log}\ntest ! -e {deny}\n")).unwrap();
-    chmod(&askpass, 0o700);
-    let agent = |program: &str, socket: &str| {
-        let words = [&format!("SSH_ASKPASS={askpass}"), "SSH_ASKPASS_REQUIRE=force", program, "-D", "-a", socket];
-        let running = Running::start(Path::new("env"), &words, Path::new(&format!("{socket}.log"))).unwrap();
-        let add = [&format!("SSH_AUTH_SOCK={socket}"), "ssh-add", "-c", &key];
-        until(|| run(Path::new("env"), &add).ok()).expect("the agent");
-        running
-    };
-    let confirmations = || fs::read(&prompt_log).map_or(0, |lines| lines.len());
-    let login = |desk: &Workstation, file: &str| desk.json(&format!("{} --ssh-agent {file}.pub", desk.login_line()));
-    assert_eq!(login(&desk, &other).unwrap_err(), "key_invalid");
-    assert_eq!(login(&desk, &key).unwrap_err(), "ssh_agent_unreachable");
+mod system {
+    use super::*;
 
-    // A forwarded agent's socket is served by a process called sshd.
-    symlink(program, &sshd).unwrap();
-    let _agents = (agent(&sshd, &forwarded), agent("ssh-agent", &socket));
-    fs::remove_file(&key).unwrap();
-    desk.variables.push(("SSH_AUTH_SOCK", forwarded));
-    assert_eq!((login(&desk, &key).unwrap_err().as_str(), confirmations()), ("ssh_agent_forwarded", 0));
-    desk.variables.push(("LUCIACTL_AUTH_SOCK", socket));
-    desk.approve(&login(&desk, &key).unwrap());
-    assert_eq!(confirmations(), 1);
+    #[tokio::test]
+    async fn ssh_agent_key_signs_with_confirmation_unless_forwarded() {
+        let program = Path::new("/usr/bin/ssh-agent");
+        let mut desk = Workstation::new("ssh-agent");
+        let _running = desk.site.up().await.unwrap();
+        let [key, other, askpass, prompt_log, deny, socket, sshd, forwarded] =
+            ["key", "other", "askpass", "asked", "deny", "agent", "sshd", "forwarded"].map(|name| desk.site.file(name));
+        for (kind, file) in [("ecdsa", &key), ("ed25519", &other)] {
+            run(Path::new("ssh-keygen"), &["-q", "-t", kind, "-N", "", "-f", file]).unwrap();
+        }
+        fs::write(&askpass, format!("#!/bin/sh\necho >>{prompt_log}\ntest ! -e {deny}\n")).unwrap();
+        chmod(&askpass, 0o700);
+        let agent = |program: &str, socket: &str| {
+            let words = [&format!("SSH_ASKPASS={askpass}"), "SSH_ASKPASS_REQUIRE=force", program, "-D", "-a", socket];
+            let running = Running::start(Path::new("env"), &words, Path::new(&format!("{socket}.log"))).unwrap();
+            let add = [&format!("SSH_AUTH_SOCK={socket}"), "ssh-add", "-c", &key];
+            until(|| run(Path::new("env"), &add).ok()).expect("the agent");
+            running
+        };
+        let confirmations = || fs::read(&prompt_log).map_or(0, |lines| lines.len());
+        let login =
+            |desk: &Workstation, file: &str| desk.json(&format!("{} --ssh-agent {file}.pub", desk.login_line()));
+        assert_eq!(login(&desk, &other).unwrap_err(), "key_invalid");
+        assert_eq!(login(&desk, &key).unwrap_err(), "ssh_agent_unreachable");
 
-    desk.assert_prompts("nodes", 0, true);
-    desk.assert_prompts("owners", 0, false);
-    assert_eq!(confirmations(), 2, "one starts the session");
-    fs::write(&deny, "").unwrap();
-    assert_eq!(desk.json("window open --minutes 5").unwrap_err(), "ssh_agent_declined");
-    fs::remove_file(&deny).unwrap();
-    desk.json("window open --minutes 5").unwrap();
+        // A forwarded agent's socket is served by a process called sshd.
+        symlink(program, &sshd).unwrap();
+        let _agents = (agent(&sshd, &forwarded), agent("ssh-agent", &socket));
+        fs::remove_file(&key).unwrap();
+        desk.variables.push(("SSH_AUTH_SOCK", forwarded));
+        assert_eq!((login(&desk, &key).unwrap_err().as_str(), confirmations()), ("ssh_agent_forwarded", 0));
+        desk.variables.push(("LUCIACTL_AUTH_SOCK", socket));
+        desk.approve(&login(&desk, &key).unwrap());
+        assert_eq!(confirmations(), 1);
 
-    // The worker issues a certificate only for an order whose signature it verified.
-    let dialer = Dialer::new(desk.site.address, CONTROLLER_NAME, &desk.site.root_pem().unwrap()).unwrap();
-    let mut machine = SimNode::connect(&dialer, 7).await.unwrap();
-    machine.discover().await.unwrap();
-    let (hex, name, before) = (machine.key.public().fingerprint(), machine.hostname.clone(), confirmations());
-    let code = hex.verification_code();
-    desk.json(&format!("approve {code} --fingerprint {hex} --hostname {name} --disk sim-disk --yes")).unwrap();
-    assert_eq!(confirmations() - before, 4, "the approval, the draft, the signature and its upload");
-    let task = machine.install().await.unwrap();
-    let mut tries = 0;
-    while !machine.enroll(&task).await.unwrap() {
-        tries += 1;
-        assert!(tries < 300, "no certificate");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+        desk.assert_prompts("nodes", 0, true);
+        desk.assert_prompts("owners", 0, false);
+        assert_eq!(confirmations(), 2, "one starts the session");
+        fs::write(&deny, "").unwrap();
+        assert_eq!(desk.json("window open --minutes 5").unwrap_err(), "ssh_agent_declined");
+        fs::remove_file(&deny).unwrap();
+        desk.json("window open --minutes 5").unwrap();
 
-    // Only the controller's refusal reveals that an order holds a script, which the session may not read.
-    assert_eq!(machine.heartbeat().await.unwrap().status, 200);
-    let exec = || {
+        // The worker issues a certificate only for an order whose signature it verified.
+        let dialer = Dialer::new(desk.site.address, CONTROLLER_NAME, &desk.site.root_pem().unwrap()).unwrap();
+        let mut machine = SimNode::connect(&dialer, 7).await.unwrap();
+        machine.discover().await.unwrap();
+        let (hex, name, before) = (machine.key.public().fingerprint(), machine.hostname.clone(), confirmations());
+        let code = hex.verification_code();
+        desk.json(&format!("approve {code} --fingerprint {hex} --hostname {name} --disk sim-disk --yes")).unwrap();
+        assert_eq!(confirmations() - before, 4, "the approval, the draft, the signature and its upload");
+        let task = machine.install().await.unwrap();
+        let mut tries = 0;
+        while !machine.enroll(&task).await.unwrap() {
+            tries += 1;
+            assert!(tries < 300, "no certificate");
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+
+        // Only the controller's refusal reveals that an order holds a script, which the session may not read.
+        assert_eq!(machine.heartbeat().await.unwrap().status, 200);
+        let exec = || {
+            let before = confirmations();
+            desk.json(&format!("exec --node {name} --yes --no-wait -c uptime")).ok().map(|_| confirmations() - before)
+        };
+        assert_eq!(until(exec), Some(3), "once the worker has signed the node's name");
+        let orders = desk.json("orders").unwrap();
+        let script = orders["drafts"].as_array().unwrap().iter().find(|order| order["kind"] == "exec").unwrap();
+        fs::write(&deny, "").unwrap();
         let before = confirmations();
-        desk.json(&format!("exec --node {name} --yes --no-wait -c uptime")).ok().map(|_| confirmations() - before)
-    };
-    assert_eq!(until(exec), Some(3), "once the worker has signed the node's name");
-    let orders = desk.json("orders").unwrap();
-    let script = orders["drafts"].as_array().unwrap().iter().find(|order| order["kind"] == "exec").unwrap();
-    fs::write(&deny, "").unwrap();
-    let before = confirmations();
-    let refused = desk.json(&format!("sign {}", script["code"].as_str().unwrap())).unwrap_err();
-    assert_eq!((refused.as_str(), confirmations() - before), ("ssh_agent_declined", 1));
+        let refused = desk.json(&format!("sign {}", script["code"].as_str().unwrap())).unwrap_err();
+        assert_eq!((refused.as_str(), confirmations() - before), ("ssh_agent_declined", 1));
+    }
 }

@@ -23,23 +23,11 @@ const OF_PID_1: &str = "/run/lucia/boot/agent/lucia-node-agent";
 /// The bind mounts: kernel files and the C library's directories.
 const BOUND: [&str; 4] = ["proc", "lib", "lib64", "dev/null"];
 
-/// The machine. Nothing can be started in it if something is [`unavailable_reason`].
+/// The machine. Starting anything in it needs root.
 pub struct Jail {
     root: PathBuf,
     /// The agent's binary.
     pub program: PathBuf,
-}
-
-/// Returns the reason, if any, why an agent cannot be started in a chroot here.
-#[must_use]
-pub fn unavailable_reason() -> Option<&'static str> {
-    if !Uid::effective().is_root() {
-        return Some("it takes root to give an agent a root of its own");
-    }
-    // The unshared namespace ends with the thread.
-    let own = thread::spawn(|| own_mounts().and_then(|()| chroot("/")).is_ok()).join();
-    (!own.unwrap_or(false))
-        .then_some("this machine allows no mounts of one's own; use one that does, or docker run --privileged")
 }
 
 /// Gives this thread mounts that other threads do not see.

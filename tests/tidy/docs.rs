@@ -15,6 +15,7 @@ const DOCS: &[&str] = &[
     "CONTRIBUTING.md",
     "CHANGELOG.md",
     "systemd/README.md",
+    "qualification/README.md",
 ];
 
 /// [`DOCS`], and every document below docs/.
@@ -58,6 +59,21 @@ fn every_path_the_documents_name_exists() {
 }
 
 #[test]
+fn every_main_promise_names_tests_that_exist() {
+    let text = tree::read("SPECIFICATION.md");
+    let rows = text.lines().skip_while(|line| !line.ends_with("| Tests |")).skip(2);
+    let rows: Vec<&str> = rows.take_while(|line| line.starts_with('|')).collect();
+    assert!(rows.len() >= 25, "{} promises only", rows.len());
+    for row in rows {
+        let tests: Vec<_> = row.split('`').filter_map(|quoted| quoted.split_once(".rs: ")).collect();
+        assert!(!tests.is_empty(), "no test in {row}");
+        for (file, name) in tests {
+            assert!(tree::read(&format!("{file}.rs")).contains(&format!("fn {name}()")), "{file}.rs has no {name}");
+        }
+    }
+}
+
+#[test]
 fn document_links_resolve_to_files_and_headings() {
     let (mut seen, mut broken) = (0, Vec::new());
     for doc in documents() {
@@ -84,9 +100,8 @@ fn guides_are_indexed_and_pictures_are_used_and_small() {
         if name.starts_with("pictures/") {
             assert!(all.iter().any(|link| link.ends_with(name)), "no document shows {path}");
             bytes += tree::root().join(&path).metadata().expect("a picture").len();
-        } else if name.starts_with("spec/") || name.starts_with("threats/") {
-            let summary = if name.starts_with("spec/") { "SPECIFICATION.md" } else { "THREATS.md" };
-            assert!(links(summary).contains(&path), "{summary} does not list {path}");
+        } else if name.starts_with("threats/") {
+            assert!(links("THREATS.md").contains(&path), "THREATS.md does not list {path}");
         } else if name.ends_with(".md") && name != "README.md" {
             assert!(index.iter().any(|link| link == name), "docs/README.md does not list {name}");
         }

@@ -24,37 +24,41 @@ fn iso(options: &str) -> String {
 }
 
 #[test]
-fn volume_labeled_cidata_is_read_as_iso_or_fat() {
-    let fat = "mformat -C -f 1440 -v CIDATA -i dev/vdb1 ::; mcopy -i dev/vdb1 user-data ::";
-    for volume in [&iso("-V cidata -J -r"), &iso("-V CIDATA -r"), &iso("-V cidata -J"), fat] {
-        let output = boot_with(volume);
-        assert!(output.starts_with("edge-1\n") && !output.contains("ignoring"), "{volume}: {output}");
-    }
-}
-
-#[test]
-fn other_volumes_are_ignored_and_broken_ones_explained() {
-    let after = |command: &str| format!("{command}; {}", iso("-V cidata -J -r"));
-    for (volume, is_explained) in [
-        (iso("-V backup -J -r"), false),
-        (format!("{}; mv dev/sr0 dev/dm-0", iso("-V cidata -J -r")), false),
-        (after("echo '#cloud-config' >user-data"), false),
-        (after("echo '{\"network\": ' >user-data"), true),
-        (after("head -c 300000 /dev/zero | tr '\\0' ' ' >>user-data"), true),
-        (iso("-V cidata"), true),
-    ] {
-        let output = boot_with(&volume);
-        assert!(output.starts_with("image\n") && output.contains("\"unconfigured\""), "{volume}: {output}");
-        assert_eq!(output.contains("ignoring"), is_explained, "{volume}: {output}");
-    }
-}
-
-#[test]
 fn status_says_joined_only_while_it_is_a_node() {
     let with_agent_files =
         "mkdir etc/lucia var/lib/lucia/agent; touch etc/lucia/agent.toml; cd var/lib/lucia/agent; touch";
     for (files, state) in [("node.key installed.json", "joined"), ("node.key", "joining"), ("status.json", "left")] {
         let output = boot_with(&format!("({with_agent_files} {files})"));
         assert!(output.contains(&format!("\"state\":\"{state}\"")), "{files}: {output}");
+    }
+}
+
+mod system {
+    use super::*;
+
+    #[test]
+    fn volume_labeled_cidata_is_read_as_iso_or_fat() {
+        let fat = "mformat -C -f 1440 -v CIDATA -i dev/vdb1 ::; mcopy -i dev/vdb1 user-data ::";
+        for volume in [&iso("-V cidata -J -r"), &iso("-V CIDATA -r"), &iso("-V cidata -J"), fat] {
+            let output = boot_with(volume);
+            assert!(output.starts_with("edge-1\n") && !output.contains("ignoring"), "{volume}: {output}");
+        }
+    }
+
+    #[test]
+    fn other_volumes_are_ignored_and_broken_ones_explained() {
+        let after = |command: &str| format!("{command}; {}", iso("-V cidata -J -r"));
+        for (volume, is_explained) in [
+            (iso("-V backup -J -r"), false),
+            (format!("{}; mv dev/sr0 dev/dm-0", iso("-V cidata -J -r")), false),
+            (after("echo '#cloud-config' >user-data"), false),
+            (after("echo '{\"network\": ' >user-data"), true),
+            (after("head -c 300000 /dev/zero | tr '\\0' ' ' >>user-data"), true),
+            (iso("-V cidata"), true),
+        ] {
+            let output = boot_with(&volume);
+            assert!(output.starts_with("image\n") && output.contains("\"unconfigured\""), "{volume}: {output}");
+            assert_eq!(output.contains("ignoring"), is_explained, "{volume}: {output}");
+        }
     }
 }

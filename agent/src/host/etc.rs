@@ -124,11 +124,6 @@ mod tests {
                     assert!(matches!(dir.open(&scratch.root()), Err(DirError::Refused { .. })), "{part} {mode:o}");
                 }
                 fs::set_permissions(&at, fs::Permissions::from_mode(0o755)).unwrap();
-                if nix::unistd::geteuid().is_root() {
-                    std::os::unix::fs::chown(&at, Some(1000), None).unwrap();
-                    assert!(matches!(dir.open(&scratch.root()), Err(DirError::Refused { .. })), "{part} of a user");
-                    std::os::unix::fs::chown(&at, Some(0), None).unwrap();
-                }
                 // The same directory reached through a symlink is rejected.
                 fs::rename(&at, scratch.root().join("elsewhere")).unwrap();
                 symlink(scratch.root().join("elsewhere"), &at).unwrap();
@@ -137,6 +132,21 @@ mod tests {
                 assert!(matches!(dir.open(&scratch.root()), Err(DirError::Missing { .. })), "{part} is gone");
                 fs::write(&at, "").unwrap();
                 assert!(matches!(dir.open(&scratch.root()), Err(DirError::Refused { .. })), "{part} is a file");
+            }
+        }
+    }
+
+    mod system {
+        use super::*;
+
+        #[test]
+        fn every_path_component_must_be_roots() {
+            for dir in EtcDir::ALL {
+                for part in std::path::Path::new(dir.path()).ancestors().filter(|part| part.file_name().is_some()) {
+                    let scratch = scratch_with_dirs();
+                    std::os::unix::fs::chown(scratch.root().join(part.to_str().unwrap()), Some(1000), None).unwrap();
+                    assert!(matches!(dir.open(&scratch.root()), Err(DirError::Refused { .. })), "{part:?}");
+                }
             }
         }
     }

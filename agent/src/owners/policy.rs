@@ -275,13 +275,6 @@ mod tests {
             ("its directory is open", good, |at| {
                 std::fs::set_permissions(at.parent().unwrap(), Permissions::from_mode(0o775)).unwrap();
             }),
-            ("another user's", good, |at| {
-                if nix::unistd::geteuid().is_root() {
-                    std::os::unix::fs::chown(at, Some(1000), None).unwrap();
-                } else {
-                    std::fs::write(at, "?").unwrap();
-                }
-            }),
             ("a link", good, |at| {
                 std::fs::rename(at, at.with_extension("real")).unwrap();
                 symlink(at.with_extension("real"), at).unwrap();
@@ -358,5 +351,20 @@ mod tests {
         let Policy { rules, refused, .. } = read("ssh-key = \"allow\"\nEXEC = \"allow\"\n");
         assert!(matches!(refused, Some(PolicyError::Invalid { .. })));
         assert_eq!(rules.effective_rule(OrderKind::SshKey), Rule::Forbid, "a word that is no kind");
+    }
+
+    mod system {
+        use super::*;
+
+        #[test]
+        fn another_users_policy_forbids_everything() {
+            let scratch = Scratch::new();
+            scratch.put(PATH, "default = \"allow\"\n");
+            assert!(read(&scratch.root()).refused.is_none());
+            std::os::unix::fs::chown(scratch.root().join(PATH), Some(1000), None).unwrap();
+            let Policy { rules, refused, .. } = read(&scratch.root());
+            assert!(refused.is_some());
+            assert!(OrderKind::ALL.iter().all(|kind| rules.effective_rule(*kind) == Rule::Forbid));
+        }
     }
 }

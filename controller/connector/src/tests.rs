@@ -4,10 +4,10 @@
 mod alerts;
 mod faults;
 mod hostile;
-mod peers;
 mod records;
 mod sequences;
 mod settings;
+mod system;
 
 use std::net::IpAddr;
 

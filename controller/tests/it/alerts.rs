@@ -18,7 +18,6 @@ use lucia_proto::orders::{OrderCode, OrderKind};
 use lucia_proto::owners::policy::{OrderPolicy, Rule};
 use serde_json::{Value, json};
 
-use crate::axe::{findings_now, load_axe};
 use crate::jobs::sign;
 use crate::machine::Machine;
 use crate::owners::{call, publish_roster, site_with_owners, with_token};
@@ -27,7 +26,8 @@ use crate::page_orders::beat;
 use crate::sign_in::{add_passkey, call_in_session, cookie, sign_in_with_passkey};
 use crate::site::{RawResponse, Site};
 use crate::slow::wait_until;
-use crate::webdriver::{self, Browser};
+use crate::system::axe::{findings_now, load_axe};
+use crate::webdriver::Browser;
 
 fn connect(site: &Site, number: u8) -> TokenSecret {
     let token = TokenSecret::from_random(&[number; 32]);
@@ -166,27 +166,30 @@ fn snapshot_has_findings_by_the_thresholds_and_both_addresses() {
     assert_eq!(names(&fetch_fleet(&site, &token).read::<Value>()["nodes"][0]["findings"]), ["certificate-expired"]);
 }
 
-#[test]
-fn page_shows_alerts_and_tests_and_mutes() {
-    const TEST: &str = "page_shows_alerts_and_tests_and_mutes";
-    let Some(axe) = load_axe(TEST).filter(|_| webdriver::is_available(TEST)) else { return };
-    let (site, world) = site_with_owners();
-    let (node, token, browser) = (Machine::managed(&site, 7), connect(&site, 1), Browser::new(&site));
-    add_passkey(&site, 71, &world.alice);
-    browser.set_session_cookie(&cookie(&sign_in_with_passkey(&site, 71)));
-    send_report(&site, &token, &node);
-    browser.go("/alerts");
-    browser.click("[data-act=test-receiver]");
-    browser.wait_for_text("Requested a test");
-    assert_eq!(fetch_fleet(&site, &token).read::<FleetSnapshot>().tests[0].receiver.as_str(), "phone");
-    browser.click("[data-act=open-dialog]");
-    take_screenshots(&browser, "mute");
-    browser.click("#mute-form [type=submit]");
-    browser.wait_for_element("[data-act=unmute]");
-    assert!(fetch_fleet(&site, &token).read::<FleetSnapshot>().nodes[0].muted);
-    take_screenshots(&browser, "alerts");
-    assert_eq!(findings_now(&browser, &axe), json!([]));
-    assert!(browser.is_true("!window.hacked && !document.querySelector('main img, main script')"));
-    browser.click("[data-act=unmute]");
-    browser.wait_for_text("no longer muted");
+mod system {
+    use super::*;
+
+    #[test]
+    fn page_shows_alerts_and_tests_and_mutes() {
+        let axe = load_axe();
+        let (site, world) = site_with_owners();
+        let (node, token, browser) = (Machine::managed(&site, 7), connect(&site, 1), Browser::new(&site));
+        add_passkey(&site, 71, &world.alice);
+        browser.set_session_cookie(&cookie(&sign_in_with_passkey(&site, 71)));
+        send_report(&site, &token, &node);
+        browser.go("/alerts");
+        browser.click("[data-act=test-receiver]");
+        browser.wait_for_text("Requested a test");
+        assert_eq!(fetch_fleet(&site, &token).read::<FleetSnapshot>().tests[0].receiver.as_str(), "phone");
+        browser.click("[data-act=open-dialog]");
+        take_screenshots(&browser, "mute");
+        browser.click("#mute-form [type=submit]");
+        browser.wait_for_element("[data-act=unmute]");
+        assert!(fetch_fleet(&site, &token).read::<FleetSnapshot>().nodes[0].muted);
+        take_screenshots(&browser, "alerts");
+        assert_eq!(findings_now(&browser, &axe), json!([]));
+        assert!(browser.is_true("!window.hacked && !document.querySelector('main img, main script')"));
+        browser.click("[data-act=unmute]");
+        browser.wait_for_text("no longer muted");
+    }
 }

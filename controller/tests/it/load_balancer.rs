@@ -19,7 +19,6 @@ use crate::machine::Machine;
 use crate::owners::{call, publish_roster};
 use crate::site::{NAME, Scratch, Site, exchange, is_closed, request, until_closed};
 use crate::slow::wait_until;
-use crate::webdriver::skip;
 
 const HAPROXY: &str = "/usr/sbin/haproxy";
 const BEHIND_BALANCER: &str = "proxy-protocol = true\ntrusted-proxies = [\"127.0.0.1\", \"10.9.0.0/16\"]\n";
@@ -184,23 +183,21 @@ impl Drop for Haproxy {
     }
 }
 
-#[test]
-fn haproxy_finds_the_active_controller_and_passes_addresses() {
-    if !Path::new(HAPROXY).exists() {
-        return skip(
-            "haproxy_finds_the_active_controller_and_passes_addresses",
-            "there is no HAProxy. Run `make setup`",
-        );
+mod system {
+    use super::*;
+
+    #[test]
+    fn haproxy_finds_the_active_controller_and_passes_addresses() {
+        let mut site = patient_site("proxy-protocol = true\ntrusted-proxies = [\"127.0.0.2\"]\n");
+        let haproxy = Haproxy::start(site.address);
+        wait_until("both health checks", || {
+            haproxy.has_check_result("active", "L6OK") && haproxy.has_check_result("standby", "L4CON")
+        });
+        site.address = haproxy.address;
+        let node = Machine::managed(&site, 1);
+        assert_eq!(node.node_call(&site, Endpoint::Heartbeat, node.sign(&site, &node.heartbeat_report())).status, 200);
+        assert_eq!(audited_address(&site), Ipv4Addr::LOCALHOST);
+        site.preamble = header_from("10.1.1.1");
+        assert!(site.dial(NAME).is_err(), "a client's own header");
     }
-    let mut site = patient_site("proxy-protocol = true\ntrusted-proxies = [\"127.0.0.2\"]\n");
-    let haproxy = Haproxy::start(site.address);
-    wait_until("both health checks", || {
-        haproxy.has_check_result("active", "L6OK") && haproxy.has_check_result("standby", "L4CON")
-    });
-    site.address = haproxy.address;
-    let node = Machine::managed(&site, 1);
-    assert_eq!(node.node_call(&site, Endpoint::Heartbeat, node.sign(&site, &node.heartbeat_report())).status, 200);
-    assert_eq!(audited_address(&site), Ipv4Addr::LOCALHOST);
-    site.preamble = header_from("10.1.1.1");
-    assert!(site.dial(NAME).is_err(), "a client's own header");
 }

@@ -12,7 +12,6 @@ mod actors;
 mod alerts;
 mod applications;
 mod audit;
-mod axe;
 mod bodies;
 mod certificate;
 mod cli;
@@ -29,14 +28,9 @@ mod owners;
 mod page;
 mod page_certificate;
 mod page_jobs;
-mod page_lists;
 mod page_orders;
-mod page_passkey;
-mod page_servers;
 mod page_stacks;
-mod page_updates;
 mod read_only;
-mod schemathesis;
 mod sign_in;
 mod signed;
 mod site;
@@ -44,3 +38,12 @@ mod slow;
 #[path = "../../src/http/openapi/validate.rs"]
 mod validate;
 mod webdriver;
+
+mod system {
+    pub(crate) mod axe;
+    mod page_lists;
+    mod page_passkey;
+    mod page_servers;
+    mod page_updates;
+    mod schemathesis;
+}

@@ -17,7 +17,7 @@ use crate::page_orders::element_text;
 use crate::sign_in::{add_passkey, call_in_session, cookie, sign_in_with_passkey};
 use crate::site::{Site, request};
 use crate::slow::wait_until;
-use crate::webdriver::{self, Browser};
+use crate::webdriver::Browser;
 
 /// Every document whose path needs no id.
 pub(crate) const DOCUMENTS: &[&str] = &[
@@ -191,153 +191,6 @@ fn assert_no_console_errors(browser: &Browser) {
     assert_eq!(browser.errors(), Vec::<String>::new(), "the console at {}", browser.path());
 }
 
-#[test]
-fn passkey_sign_in_approval_and_sign_out_work() {
-    if !webdriver::is_available("passkey_sign_in_approval_and_sign_out_work") {
-        return;
-    }
-    let (site, world) = site_with_owners();
-    let node = Machine::managed(&site, 1);
-    let waiting = Machine::new(9);
-    assert_eq!(waiting.discover(&site).status, 200);
-    let browser = Browser::new(&site);
-    browser.add_authenticator();
-    // A visitor who is not signed in gets instructions instead.
-    browser.go("/");
-    browser.wait_for_path("/sign-in");
-    crate::page_jobs::take_screenshots(&browser, "sign-in");
-    browser.click("main a[href='/passkeys']");
-    browser.wait_for_path("/passkeys");
-    // A passkey, and its code on the owner's own machine.
-    browser.type_in("#label", "laptop");
-    browser.click("#passkey-form button");
-    let code = || browser.run("return document.getElementById('passkey-code').textContent");
-    browser.until("the code of the passkey", |_| code() != "");
-    browser.screenshot("passkey-made");
-    assert_no_console_errors(&browser);
-    let confirmed = code().as_str().unwrap().to_owned();
-    browser.go("/sign-in");
-    browser.click("[data-act='sign-in']");
-    browser.wait_for_message(true);
-    assert!(!browser.errors().is_empty(), "the refusal is in the console, as the browser writes each");
-    let passkeys: PasskeysView = call(&site, &world.alice, "GET", "/api/host/passkeys", "").read();
-    assert_eq!(passkeys.passkeys, []);
-    let approve = PeopleCall::ApprovePasskey.path_for(&confirmed);
-    assert_eq!(call(&site, &world.alice, "POST", &approve, "").status, 200);
-    browser.click("[data-act='sign-in']");
-    browser.wait_for_path("/");
-    browser.wait_for_text(node.node.hostname.as_str());
-    browser.wait_for_text(&waiting.node.fingerprint.verification_code().to_string());
-    browser.screenshot("servers");
-    assert_no_console_errors(&browser);
-    // Live: the number changes without a reload.
-    browser.run("window.here = true");
-    browser.wait_until_live();
-    beat(&site, &node, 7.25);
-    browser.wait_for_text("7.2");
-    assert_eq!(browser.run("return window.here"), true, "nothing was reloaded");
-    // Every document, wide and narrow, light and dark.
-    let server = format!("/servers/{}", node.id());
-    let machine_path = format!("/devices/{}", waiting.id());
-    for path in DOCUMENTS.iter().copied().chain([server.as_str(), machine_path.as_str()]) {
-        for (width, scheme) in [(1280, "light"), (1280, "dark"), (390, "light"), (390, "dark"), (320, "light")] {
-            browser.set_width(width);
-            browser.set_color_scheme(scheme);
-            browser.go(path);
-            browser.wait_for_path(path);
-            let over = browser.run("return document.documentElement.scrollWidth - window.innerWidth");
-            assert!(over.as_i64().unwrap() <= 0, "{path} is {over} too wide at {width}");
-            let has_button = browser.run("return document.querySelector('[data-act=menu]').offsetWidth > 0");
-            assert_eq!(has_button, width < 1280, "the button for the menu, on {path} at {width}");
-            let name = path.split('/').nth(1).filter(|name| !name.is_empty()).unwrap_or("list");
-            browser.screenshot_whole_page(&format!("{name}-{width}-{scheme}"));
-        }
-        assert_no_console_errors(&browser);
-        // By keyboard: the first stop is the link that skips the navigation.
-        assert_eq!(browser.run("return document.querySelector('a').className"), "skip");
-        let unnamed = "return [...document.querySelectorAll('button, a, input, textarea, select, svg:not([aria-hidden])')].filter((e) => !(e.innerText || \
-                       e.textContent || e.ariaLabel || (e.labels && e.labels.length))).map((e) => e.outerHTML)";
-        assert_eq!(browser.run(unnamed), serde_json::json!([]), "{path}: everything has a name");
-    }
-    let links_in_view = "return [...document.querySelectorAll('header a')].map((link) => link.getBoundingClientRect())
-        .map((box) => box.width > 0 && box.right <= innerWidth)";
-    assert!(browser.run(links_in_view).as_array().unwrap().iter().all(|is_shown| is_shown == false));
-    browser.click("[data-act='menu']");
-    browser.screenshot("menu-320-light");
-    assert!(browser.run(links_in_view).as_array().unwrap().iter().all(|is_shown| is_shown == true));
-    browser.set_width(1280);
-    browser.set_color_scheme("light");
-    // Approval cannot proceed until the form is complete.
-    browser.go(&machine_path);
-    browser.wait_for_path(&machine_path);
-    browser.click("#approve-form button[type='submit']");
-    assert_eq!(phase(&site, &waiting), MachinePhase::Discovered);
-    browser.type_in("#hostname", "web9");
-    browser.click("[name='disk']");
-    browser.click("[name='same']");
-    browser.type_in("#erase", "erase");
-    let script = "const erase = document.getElementById('erase'); const message = erase.validationMessage; erase.value = ''; return message";
-    assert!(browser.run(script).as_str().is_some_and(|message| message.contains("ERASE")));
-    browser.type_in("#erase", "ERASE");
-    browser.click("#approve-form button[type='submit']");
-    browser.until("the approval", |_| phase(&site, &waiting) == MachinePhase::Approved);
-    assert!(browser.wait_for_message(false).contains("web9"));
-    let over = "return !document.getElementById('compare') && document.querySelector('#approve-form').closest('section').hidden";
-    browser.until("the steps that are over", |browser| browser.run(over) == true);
-    browser.screenshot("approved");
-    // Sign out, which ends the session.
-    browser.click("[data-act='sign-out']");
-    browser.wait_for_path("/sign-in");
-    // An alert's link survives the sign-in, and the redirect that a link from another site gets.
-    browser.go("/alerts");
-    browser.wait_for_path("/sign-in#/alerts");
-    browser.click("[data-act='sign-in']");
-    browser.wait_for_path("/alerts");
-    browser.go("/sign-in#/alerts");
-    browser.wait_for_path("/alerts");
-    browser.click("[data-act='sign-out']");
-    browser.wait_for_path("/sign-in");
-    browser.go("/");
-    browser.wait_for_path("/sign-in");
-    let _ = browser.errors();
-    assert_eq!(site.operator_call("DELETE", &PeopleCall::RemovePasskey.path_for(&confirmed), "").status, 200);
-    browser.click("[data-act='sign-in']");
-    browser.wait_for_message(true);
-    wait_until("no session is left", || {
-        site.operator_call("GET", "/api/host/sessions", "").body.contains("\"sessions\":[]")
-    });
-}
-
-/// The browser's clock runs so fast that the ticks come too late, as if the controller had stopped responding.
-#[test]
-fn page_without_ticks_shows_it_is_not_live() {
-    if !webdriver::is_available("page_without_ticks_shows_it_is_not_live") {
-        return;
-    }
-    let (site, world) = site_with_owners();
-    let node = Machine::managed(&site, 1);
-    beat(&site, &node, 0.25);
-    add_passkey(&site, 71, &world.alice);
-    let browser = Browser::new(&site);
-    browser.go("/sign-in");
-    browser.set_session_cookie(&cookie(&sign_in_with_passkey(&site, 71)));
-    browser.go(&format!("/servers/{}", node.id()));
-    browser.wait_until_live();
-    let old = |browser: &Browser| browser.run("return document.getElementById('main').classList.contains('old')");
-    assert_eq!(old(&browser), false);
-    browser.run("window.real = performance.now.bind(performance); performance.now = () => window.real() * 1000");
-    browser.until("that it is not live", |browser| old(browser) == true);
-    browser.until("an alert", |browser| browser.run("return !document.getElementById('away').hidden") == true);
-    let heard = "return document.getElementById('seen').textContent";
-    // A span advances by minutes within seconds, with no answer from the controller.
-    browser.until("a span that counts on", |browser| browser.run(heard).as_str().unwrap().contains(" min "));
-    browser.run("performance.now = window.real");
-    browser.wait_until_live();
-    assert_eq!(old(&browser), false);
-    assert_eq!(browser.run("return document.getElementById('away').hidden"), true);
-    assert_no_console_errors(&browser);
-}
-
 fn phase(site: &Site, machine: &Machine) -> MachinePhase {
     let view: OnboardingView = site.operator_call("GET", "/api/host/onboarding", "").read();
     view.machines.iter().find(|view_row| view_row.node_id == *machine.id()).expect("the machine").phase
@@ -373,38 +226,184 @@ fn not_found_is_html_for_browsers_json_for_programs() {
     assert_eq!((posted.status, posted.header("content-type")), (404, Some("application/json")));
 }
 
-#[test]
-fn passkey_confirmation_appears_without_reload() {
-    if !webdriver::is_available("passkey_confirmation_appears_without_reload") {
-        return;
+mod system {
+    use super::*;
+
+    #[test]
+    fn passkey_sign_in_approval_and_sign_out_work() {
+        let (site, world) = site_with_owners();
+        let node = Machine::managed(&site, 1);
+        let waiting = Machine::new(9);
+        assert_eq!(waiting.discover(&site).status, 200);
+        let browser = Browser::new(&site);
+        browser.add_authenticator();
+        // A visitor who is not signed in gets instructions instead.
+        browser.go("/");
+        browser.wait_for_path("/sign-in");
+        crate::page_jobs::take_screenshots(&browser, "sign-in");
+        browser.click("main a[href='/passkeys']");
+        browser.wait_for_path("/passkeys");
+        // A passkey, and its code on the owner's own machine.
+        browser.type_in("#label", "laptop");
+        browser.click("#passkey-form button");
+        let code = || browser.run("return document.getElementById('passkey-code').textContent");
+        browser.until("the code of the passkey", |_| code() != "");
+        browser.screenshot("passkey-made");
+        assert_no_console_errors(&browser);
+        let confirmed = code().as_str().unwrap().to_owned();
+        browser.go("/sign-in");
+        browser.click("[data-act='sign-in']");
+        browser.wait_for_message(true);
+        assert!(!browser.errors().is_empty(), "the refusal is in the console, as the browser writes each");
+        let passkeys: PasskeysView = call(&site, &world.alice, "GET", "/api/host/passkeys", "").read();
+        assert_eq!(passkeys.passkeys, []);
+        let approve = PeopleCall::ApprovePasskey.path_for(&confirmed);
+        assert_eq!(call(&site, &world.alice, "POST", &approve, "").status, 200);
+        browser.click("[data-act='sign-in']");
+        browser.wait_for_path("/");
+        browser.wait_for_text(node.node.hostname.as_str());
+        browser.wait_for_text(&waiting.node.fingerprint.verification_code().to_string());
+        browser.screenshot("servers");
+        assert_no_console_errors(&browser);
+        // Live: the number changes without a reload.
+        browser.run("window.here = true");
+        browser.wait_until_live();
+        beat(&site, &node, 7.25);
+        browser.wait_for_text("7.2");
+        assert_eq!(browser.run("return window.here"), true, "nothing was reloaded");
+        // Every document, wide and narrow, light and dark.
+        let server = format!("/servers/{}", node.id());
+        let machine_path = format!("/devices/{}", waiting.id());
+        for path in DOCUMENTS.iter().copied().chain([server.as_str(), machine_path.as_str()]) {
+            for (width, scheme) in [(1280, "light"), (1280, "dark"), (390, "light"), (390, "dark"), (320, "light")] {
+                browser.set_width(width);
+                browser.set_color_scheme(scheme);
+                browser.go(path);
+                browser.wait_for_path(path);
+                let over = browser.run("return document.documentElement.scrollWidth - window.innerWidth");
+                assert!(over.as_i64().unwrap() <= 0, "{path} is {over} too wide at {width}");
+                let has_button = browser.run("return document.querySelector('[data-act=menu]').offsetWidth > 0");
+                assert_eq!(has_button, width < 1280, "the button for the menu, on {path} at {width}");
+                let name = path.split('/').nth(1).filter(|name| !name.is_empty()).unwrap_or("list");
+                browser.screenshot_whole_page(&format!("{name}-{width}-{scheme}"));
+            }
+            assert_no_console_errors(&browser);
+            // By keyboard: the first stop is the link that skips the navigation.
+            assert_eq!(browser.run("return document.querySelector('a').className"), "skip");
+            let unnamed = "return [...document.querySelectorAll('button, a, input, textarea, select, svg:not([aria-hidden])')].filter((e) => !(e.innerText || \
+                       e.textContent || e.ariaLabel || (e.labels && e.labels.length))).map((e) => e.outerHTML)";
+            assert_eq!(browser.run(unnamed), serde_json::json!([]), "{path}: everything has a name");
+        }
+        let links_in_view =
+            "return [...document.querySelectorAll('header a')].map((link) => link.getBoundingClientRect())
+        .map((box) => box.width > 0 && box.right <= innerWidth)";
+        assert!(browser.run(links_in_view).as_array().unwrap().iter().all(|is_shown| is_shown == false));
+        browser.click("[data-act='menu']");
+        browser.screenshot("menu-320-light");
+        assert!(browser.run(links_in_view).as_array().unwrap().iter().all(|is_shown| is_shown == true));
+        browser.set_width(1280);
+        browser.set_color_scheme("light");
+        // Approval cannot proceed until the form is complete.
+        browser.go(&machine_path);
+        browser.wait_for_path(&machine_path);
+        browser.click("#approve-form button[type='submit']");
+        assert_eq!(phase(&site, &waiting), MachinePhase::Discovered);
+        browser.type_in("#hostname", "web9");
+        browser.click("[name='disk']");
+        browser.click("[name='same']");
+        browser.type_in("#erase", "erase");
+        let script = "const erase = document.getElementById('erase'); const message = erase.validationMessage; erase.value = ''; return message";
+        assert!(browser.run(script).as_str().is_some_and(|message| message.contains("ERASE")));
+        browser.type_in("#erase", "ERASE");
+        browser.click("#approve-form button[type='submit']");
+        browser.until("the approval", |_| phase(&site, &waiting) == MachinePhase::Approved);
+        assert!(browser.wait_for_message(false).contains("web9"));
+        let over = "return !document.getElementById('compare') && document.querySelector('#approve-form').closest('section').hidden";
+        browser.until("the steps that are over", |browser| browser.run(over) == true);
+        browser.screenshot("approved");
+        // Sign out, which ends the session.
+        browser.click("[data-act='sign-out']");
+        browser.wait_for_path("/sign-in");
+        // An alert's link survives the sign-in, and the redirect that a link from another site gets.
+        browser.go("/alerts");
+        browser.wait_for_path("/sign-in#/alerts");
+        browser.click("[data-act='sign-in']");
+        browser.wait_for_path("/alerts");
+        browser.go("/sign-in#/alerts");
+        browser.wait_for_path("/alerts");
+        browser.click("[data-act='sign-out']");
+        browser.wait_for_path("/sign-in");
+        browser.go("/");
+        browser.wait_for_path("/sign-in");
+        let _ = browser.errors();
+        assert_eq!(site.operator_call("DELETE", &PeopleCall::RemovePasskey.path_for(&confirmed), "").status, 200);
+        browser.click("[data-act='sign-in']");
+        browser.wait_for_message(true);
+        wait_until("no session is left", || {
+            site.operator_call("GET", "/api/host/sessions", "").body.contains("\"sessions\":[]")
+        });
     }
-    let (site, world) = site_with_owners();
-    let browser = Browser::new(&site);
-    browser.add_authenticator();
-    browser.go("/passkeys");
-    browser.wait_for_path("/passkeys");
-    browser.type_in("#label", "laptop");
-    browser.click("#passkey-form button");
-    browser.until("what became of it", |browser| !element_text(browser, "passkey-state").is_empty());
-    let before = ["passkey-state", "passkey-next"].map(|id| element_text(&browser, id));
-    let code = browser.run("return document.getElementById('passkey-code').textContent");
-    let code = code.as_str().unwrap().to_owned();
-    let state = |path: &str| site.send(&request("GET", path, &[], ""));
-    assert!(state(&format!("/passkeys?asked={code}")).body.contains("data-state=\"waits\""));
-    let approve = PeopleCall::ApprovePasskey.path_for(&code);
-    assert_eq!(call(&site, &world.alice, "POST", &approve, "").status, 200);
-    browser.until("that it was confirmed", |browser| {
-        ["passkey-state", "passkey-next"].iter().zip(&before).all(|(id, before)| element_text(browser, id) != *before)
-    });
-    assert_eq!(browser.run("return document.getElementById('passkey-steps').offsetHeight"), 0);
-    browser.screenshot("passkey-confirmed");
-    assert_no_console_errors(&browser);
-    browser.click("#passkey-next");
-    browser.wait_for_path("/sign-in");
-    // For any other code the page says only that it is unknown, and it never shows a code from the URL.
-    let other = state("/passkeys?asked=1a2b-3c4d-5e6f").body;
-    assert!(other.contains("data-state=\"gone\"") && !other.contains("1a2b-3c4d-5e6f"), "{other}");
-    for query in ["asked=", "asked=x", "other=1a2b-3c4d-5e6f"] {
-        assert_eq!(state(&format!("/passkeys?{query}")).status, 404, "{query}");
+
+    /// The browser's clock runs so fast that the ticks come too late, as if the controller had stopped responding.
+    #[test]
+    fn page_without_ticks_shows_it_is_not_live() {
+        let (site, world) = site_with_owners();
+        let node = Machine::managed(&site, 1);
+        beat(&site, &node, 0.25);
+        add_passkey(&site, 71, &world.alice);
+        let browser = Browser::new(&site);
+        browser.go("/sign-in");
+        browser.set_session_cookie(&cookie(&sign_in_with_passkey(&site, 71)));
+        browser.go(&format!("/servers/{}", node.id()));
+        browser.wait_until_live();
+        let old = |browser: &Browser| browser.run("return document.getElementById('main').classList.contains('old')");
+        assert_eq!(old(&browser), false);
+        browser.run("window.real = performance.now.bind(performance); performance.now = () => window.real() * 1000");
+        browser.until("that it is not live", |browser| old(browser) == true);
+        browser.until("an alert", |browser| browser.run("return !document.getElementById('away').hidden") == true);
+        let heard = "return document.getElementById('seen').textContent";
+        // A span advances by minutes within seconds, with no answer from the controller.
+        browser.until("a span that counts on", |browser| browser.run(heard).as_str().unwrap().contains(" min "));
+        browser.run("performance.now = window.real");
+        browser.wait_until_live();
+        assert_eq!(old(&browser), false);
+        assert_eq!(browser.run("return document.getElementById('away').hidden"), true);
+        assert_no_console_errors(&browser);
+    }
+
+    #[test]
+    fn passkey_confirmation_appears_without_reload() {
+        let (site, world) = site_with_owners();
+        let browser = Browser::new(&site);
+        browser.add_authenticator();
+        browser.go("/passkeys");
+        browser.wait_for_path("/passkeys");
+        browser.type_in("#label", "laptop");
+        browser.click("#passkey-form button");
+        browser.until("what became of it", |browser| !element_text(browser, "passkey-state").is_empty());
+        let before = ["passkey-state", "passkey-next"].map(|id| element_text(&browser, id));
+        let code = browser.run("return document.getElementById('passkey-code').textContent");
+        let code = code.as_str().unwrap().to_owned();
+        let state = |path: &str| site.send(&request("GET", path, &[], ""));
+        assert!(state(&format!("/passkeys?asked={code}")).body.contains("data-state=\"waits\""));
+        let approve = PeopleCall::ApprovePasskey.path_for(&code);
+        assert_eq!(call(&site, &world.alice, "POST", &approve, "").status, 200);
+        browser.until("that it was confirmed", |browser| {
+            ["passkey-state", "passkey-next"]
+                .iter()
+                .zip(&before)
+                .all(|(id, before)| element_text(browser, id) != *before)
+        });
+        assert_eq!(browser.run("return document.getElementById('passkey-steps').offsetHeight"), 0);
+        browser.screenshot("passkey-confirmed");
+        assert_no_console_errors(&browser);
+        browser.click("#passkey-next");
+        browser.wait_for_path("/sign-in");
+        // For any other code the page says only that it is unknown, and it never shows a code from the URL.
+        let other = state("/passkeys?asked=1a2b-3c4d-5e6f").body;
+        assert!(other.contains("data-state=\"gone\"") && !other.contains("1a2b-3c4d-5e6f"), "{other}");
+        for query in ["asked=", "asked=x", "other=1a2b-3c4d-5e6f"] {
+            assert_eq!(state(&format!("/passkeys?{query}")).status, 404, "{query}");
+        }
     }
 }

@@ -15,7 +15,7 @@ use crate::machine::Machine;
 use crate::owners::{call, publish_roster};
 use crate::site::{NAME, Scratch, Site, settings};
 use crate::slow::wait_until;
-use crate::webdriver::{self, Browser, skip, target_dir};
+use crate::webdriver::{Browser, target_dir};
 
 const PAGE: &str = "page.test";
 
@@ -89,49 +89,47 @@ impl Drop for Caddy {
     }
 }
 
-#[test]
-#[expect(clippy::disallowed_methods, reason = "the test runs the real proxy")]
-fn passkeys_and_live_updates_work_behind_caddy() {
-    const TEST: &str = "passkeys_and_live_updates_work_behind_caddy";
-    let program = target_dir().join("tools/usr/bin/caddy");
-    if !program.exists() {
-        return skip(TEST, "there is no Caddy. Run `make setup`");
-    }
-    if !webdriver::is_available(TEST) {
-        return;
-    }
-    let (scratch, port) = (Scratch::new(), TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port());
-    let more = format!("page-origin = \"https://{PAGE}:{port}\"\ntrusted-proxies = [\"127.0.0.1\"]\n");
-    let (site, dir) = (Site::with_settings(&more, Timeouts::default()), scratch.path());
-    let world = OrderWorld::new(site.at);
-    publish_roster(&site, &world);
-    write_certificate(dir, PAGE, 210);
-    // No name resolves here, and no public CA is in reach.
-    let example = include_str!("../../../docs/examples/Caddyfile")
-        .replace("lucia.example.org {", &format!("{PAGE}:{port} {{\nbind 127.0.0.1\ntls page.pem page.key"))
-        .replace("controller.example.org:8443", &site.address.to_string())
-        .replace(
-            "/etc/lucia/root.pem",
-            &format!("{}\ntls_server_name {NAME}", site.file("tls/endpoint.pem").display()),
-        );
-    std::fs::write(dir.join("Caddyfile"), format!("{{\nadmin off\nauto_https off\n}}\n{example}")).unwrap();
-    let _caddy = Caddy(Command::new(program).arg("run").current_dir(dir).env_clear().env("HOME", dir).spawn().unwrap());
-    wait_until("Caddy", || TcpStream::connect(("127.0.0.1", port)).is_ok());
+mod system {
+    use super::*;
 
-    let browser = Browser::with_address(PAGE, port);
-    browser.add_authenticator();
-    browser.go("/passkeys");
-    browser.type_in("#label", "phone");
-    browser.click("#passkey-form button");
-    let code = || browser.run("return document.getElementById('passkey-code').textContent");
-    browser.until("the code of the passkey", |_| code() != "");
-    let approve = PeopleCall::ApprovePasskey.path_for(&code().as_str().unwrap());
-    assert_eq!(call(&site, &world.alice, "POST", &approve, "").status, 200);
-    browser.go("/sign-in");
-    browser.click("[data-act='sign-in']");
-    browser.wait_for_path("/");
-    browser.wait_until_live();
-    let node = Machine::managed(&site, 1);
-    browser.wait_for_text(node.node.hostname.as_str());
-    assert_eq!(browser.errors(), Vec::<String>::new());
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "the test runs the real proxy")]
+    fn passkeys_and_live_updates_work_behind_caddy() {
+        let program = target_dir().join("tools/usr/bin/caddy");
+        let (scratch, port) = (Scratch::new(), TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port());
+        let more = format!("page-origin = \"https://{PAGE}:{port}\"\ntrusted-proxies = [\"127.0.0.1\"]\n");
+        let (site, dir) = (Site::with_settings(&more, Timeouts::default()), scratch.path());
+        let world = OrderWorld::new(site.at);
+        publish_roster(&site, &world);
+        write_certificate(dir, PAGE, 210);
+        // No name resolves here, and no public CA is in reach.
+        let example = include_str!("../../../docs/examples/Caddyfile")
+            .replace("lucia.example.org {", &format!("{PAGE}:{port} {{\nbind 127.0.0.1\ntls page.pem page.key"))
+            .replace("controller.example.org:8443", &site.address.to_string())
+            .replace(
+                "/etc/lucia/root.pem",
+                &format!("{}\ntls_server_name {NAME}", site.file("tls/endpoint.pem").display()),
+            );
+        std::fs::write(dir.join("Caddyfile"), format!("{{\nadmin off\nauto_https off\n}}\n{example}")).unwrap();
+        let _caddy =
+            Caddy(Command::new(program).arg("run").current_dir(dir).env_clear().env("HOME", dir).spawn().unwrap());
+        wait_until("Caddy", || TcpStream::connect(("127.0.0.1", port)).is_ok());
+
+        let browser = Browser::with_address(PAGE, port);
+        browser.add_authenticator();
+        browser.go("/passkeys");
+        browser.type_in("#label", "phone");
+        browser.click("#passkey-form button");
+        let code = || browser.run("return document.getElementById('passkey-code').textContent");
+        browser.until("the code of the passkey", |_| code() != "");
+        let approve = PeopleCall::ApprovePasskey.path_for(&code().as_str().unwrap());
+        assert_eq!(call(&site, &world.alice, "POST", &approve, "").status, 200);
+        browser.go("/sign-in");
+        browser.click("[data-act='sign-in']");
+        browser.wait_for_path("/");
+        browser.wait_until_live();
+        let node = Machine::managed(&site, 1);
+        browser.wait_for_text(node.node.hostname.as_str());
+        assert_eq!(browser.errors(), Vec::<String>::new());
+    }
 }

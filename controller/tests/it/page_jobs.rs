@@ -21,14 +21,14 @@ use lucia_proto::pki::key::VerificationCode;
 use lucia_proto::test_support::OrderWorld;
 use serde_json::{Value, json};
 
-use crate::axe::{findings, load_axe};
 use crate::machine::Machine;
 use crate::owners::{call, publish_roster, site_with_owners};
 use crate::page_orders::{element_text, latest_draft, sign, wait_for_state};
 use crate::sign_in::{add_passkey, call_in_session, cookie, origin, sign_in_with_passkey};
 use crate::site::{Site, request};
 use crate::slow::wait_until;
-use crate::webdriver::{self, Browser};
+use crate::system::axe::{findings, load_axe};
+use crate::webdriver::Browser;
 
 pub(crate) const START: &str = "01010101010101010101010101010101";
 const SCRIPT: &str = "#!/bin/bash\necho 'sécret' && df -h /";
@@ -107,216 +107,6 @@ fn allow_stops_on_the_page(site: &Site, world: &mut OrderWorld, browser: &Browse
 }
 
 #[test]
-fn saved_script_runs_stops_and_its_output_is_escaped() {
-    const TEST: &str = "saved_script_runs_stops_and_its_output_is_escaped";
-    let Some(axe) = load_axe(TEST).filter(|_| webdriver::is_available(TEST)) else { return };
-    let (site, mut world) = site_with_owners();
-    let [quick, slow, old] = [1, 2, 3].map(|number| Machine::managed(&site, number));
-    add_passkey(&site, 71, &world.alice);
-    let browser = Browser::new(&site);
-    browser.set_session_cookie(&cookie(&sign_in_with_passkey(&site, 71)));
-    allow_stops_on_the_page(&site, &mut world, &browser);
-    assert_eq!([&quick, &slow].map(|node| beat(&site, &world, node, &[])), [None; 2]);
-
-    browser.go("/scripts");
-    browser.click("[data-act=new-script]");
-    browser.wait_for_element("dialog[open]");
-    browser.type_in("#script-name", "disk-usage");
-    browser.type_in("#script", SCRIPT);
-    take_screenshots(&browser, "new-script");
-    browser.click("#script-form button");
-    browser.wait_for_message(false);
-    take_screenshots(&browser, "scripts");
-    browser.click("a[href='/run#script=disk-usage']");
-    browser.until("the saved script", |browser| browser.is_true("document.getElementById('saved')?.value"));
-    browser.click("[data-act=check-shown]");
-    browser.wait_for_text("update lucia-node-agent");
-    assert!(element_text(&browser, "warnings").contains(&format!("for {}:", old.node.hostname)));
-    take_screenshots(&browser, "run");
-    let (code, view) = submit(&site, &world, &browser);
-    let Body::Exec(exec) = view.draft.parse().unwrap().body().clone() else { panic!("another kind") };
-    assert_eq!((exec.script.as_str(), exec.interpreter, exec.user()), (SCRIPT, Interpreter::Bash, "root"));
-    browser.wait_for_text("update lucia-node-agent");
-    take_screenshots(&browser, "unsigned");
-
-    browser.run("window.here = true");
-    let order = sign(&site, &world, &code, &view);
-    for node in [&quick, &slow] {
-        assert_eq!(beat(&site, &world, node, &[]), Some(order));
-        beat(&site, &world, node, &[order]);
-        report(&site, node, "running", json!(order));
-    }
-    browser.wait_for_text("2 running");
-    let (now, row) = (site.now(), |node: &Machine| format!("li[data-key='{}']", node.id()));
-    let shows_output = |node: &Machine| {
-        let text = format!("return document.querySelector(\"{} pre\")?.textContent", row(node));
-        browser.until("the escaped output", |browser| browser.run(&text) == json!(hostile_output().escaped_text()));
-    };
-    let summary = json!({"end": "done", "exitCode": 3, "startedAt": now, "endedAt": now});
-    report(&site, &quick, "results", json!({"order": order, "summary": summary, "output": hostile_output()}));
-    shows_output(&quick);
-
-    browser.click("[data-act=so-far]");
-    let waits = json!({"nodeId": slow.id(), "purpose": "requests", "startId": START, "running": [order]});
-    let waits: RequestsReport = serde_json::from_str(&waits.to_string()).unwrap();
-    let wait = |_| slow.node_call(&site, Endpoint::Requests, slow.sign(&site, &waits)).read::<RequestsReply>();
-    let ask = (0..3).map(wait).find_map(|reply| reply.asks.first().cloned()).unwrap();
-    let so_far = json!({"state": "running", "output": hostile_output()}).to_string();
-    report(&site, &slow, "answers", json!({"id": ask.id, "body": so_far}));
-    shows_output(&slow);
-    assert_eq!(browser.errors(), [""; 0]);
-    take_screenshots(&browser, "running");
-
-    browser.click(&format!("{} [data-act=stop]", row(&slow)));
-    wait_for_state(&browser, "#draft-state", DraftState::Signed);
-    let stop = latest_draft(&site, &world, &browser).1.draft;
-    assert_eq!(stop.body, json!({"order": order}).to_string());
-    assert_eq!(beat(&site, &world, &slow, &[]), Some(OrderId::from_head_json(&stop.head_json)));
-    let summary = json!({"end": "stopped", "startedAt": now, "endedAt": now});
-    report(&site, &slow, "results", json!({"order": order, "summary": summary, "output": JobOutput::default()}));
-    browser.wait_for_text("1 failed, 1 stopped, 1 waiting");
-    browser.until("no output so far", |browser| !browser.is_true("document.querySelector('[data-own]')"));
-    assert!(browser.is_true("window.here && !window.hacked && !document.querySelector('main img, main script')"));
-    take_screenshots(&browser, "stopped");
-
-    add_passkey(&site, 72, &world.victor);
-    let (path, viewer) = (format!("/orders/{code}"), cookie(&sign_in_with_passkey(&site, 72)));
-    for path in [&path, &format!("{path}?node={}", quick.id()), "/orders", "/scripts", "/run"] {
-        let answer = call_in_session(&site, &viewer, "GET", path, "");
-        assert!(
-            answer.status == 200 && !answer.body.contains("sécret") && !answer.body.contains("disk-usage"),
-            "{path}"
-        );
-    }
-    browser.go(&format!("/run#again={code}"));
-    browser.wait_for_text("3 selected");
-    assert_eq!(submit(&site, &world, &browser).1.draft.body, view.draft.body);
-    browser.with_each_document(&axe);
-    assert_eq!([findings(&browser, &path), findings(&browser, "/scripts")].concat(), [""; 0]);
-    browser.run("window.confirm = () => true");
-    browser.click("[data-act=remove-script]");
-    browser.wait_for_element("[data-live=scripts] .empty");
-}
-
-#[test]
-fn nodes_are_labelled_and_restarted_by_label() {
-    if !webdriver::is_available("nodes_are_labelled_and_restarted_by_label") {
-        return;
-    }
-    let (site, world) = site_with_owners();
-    let [db, other] = [1, 2].map(|number| Machine::managed(&site, number));
-    beat(&site, &world, &db, &[]);
-    add_passkey(&site, 71, &world.alice);
-    let browser = Browser::new(&site);
-    browser.set_session_cookie(&cookie(&sign_in_with_passkey(&site, 71)));
-    for (node, labels) in [(&other, "role=db2"), (&db, "rack=b role=db")] {
-        browser.go(&format!("/servers/{}", node.id()));
-        browser.open_tab("settings");
-        browser.type_in("#labels", labels);
-        browser.click("#labels-form button");
-        browser.wait_for_text(labels);
-    }
-    browser.wait_for_text("lucia-node-agent join --ssh-account admin");
-    browser.screenshot("job-labels");
-    browser.run("scrollTo(0, 0)");
-    take_screenshots(&browser, "server");
-    browser.go("/");
-    take_screenshots(&browser, "servers");
-    browser.type_in("#fleet-filter", "role=db");
-    browser.click("#select-all");
-    browser.click("[data-path='/restart']");
-    browser.wait_for_text("lucia-node-agent policy allow restart");
-    browser.click("[value=restart-service]");
-    browser.wait_for_text("lucia-node-agent policy allow restart-service");
-    browser.type_in("#service", "nginx");
-    take_screenshots(&browser, "restart");
-    let draft = submit(&site, &world, &browser).1.draft;
-    let head = draft.parse().unwrap().head().clone();
-    assert_eq!((draft.body.as_str(), head.nodes), (r#"{"service":"nginx.service"}"#, vec![db.id().clone()]));
-    assert!(matches!(head.terms, Terms::Once { not_after, .. } if not_after.since(head.issued_at).as_secs() == 3600));
-    assert_eq!(browser.errors(), [""; 0]);
-}
-
-#[test]
-fn script_runs_in_waves_and_is_stopped_and_retried() {
-    if !webdriver::is_available("script_runs_in_waves_and_is_stopped_and_retried") {
-        return;
-    }
-    let (site, world) = site_with_owners();
-    let nodes = [1, 2, 3].map(|number| Machine::managed(&site, number));
-    nodes.iter().for_each(|node| assert_eq!(beat(&site, &world, node, &[]), None));
-    add_passkey(&site, 71, &world.alice);
-    let browser = Browser::new(&site);
-    browser.set_session_cookie(&cookie(&sign_in_with_passkey(&site, 71)));
-    let submit_waves = || {
-        let (code, first) = submit(&site, &world, &browser);
-        let get = |path: String| call(&site, &world.alice, "GET", &path, "");
-        let rollout: RolloutView = get(PeopleCall::Rollout.path_for(&code)).read();
-        let signed = rollout.waves.iter().map(|wave| {
-            let code = wave.order.verification_code();
-            sign(&site, &world, &code, &get(PeopleCall::Draft.path_for(&code)).read())
-        });
-        (signed.collect::<Vec<_>>(), first.draft.body)
-    };
-    let start = |node: &Machine, order: OrderId| {
-        wait_until("its wave", || {
-            site.advance_clock(Duration::from_secs(1));
-            beat(&site, &world, &nodes[0], &[]).or_else(|| beat(&site, &world, node, &[])) == Some(order)
-        });
-        report(&site, node, "running", json!(order));
-    };
-    let end = |node: &Machine, order: OrderId, exit: u8| {
-        let summary = json!({"end": "done", "exitCode": exit, "startedAt": site.now(), "endedAt": site.now()});
-        report(&site, node, "results", json!({"order": order, "summary": summary, "output": JobOutput::default()}));
-    };
-    browser.go("/run");
-    browser.type_in("#script", "uptime");
-    browser.click("[data-act=check-shown]");
-    browser.wait_for_text("3 selected");
-    browser.click("#in-waves");
-    browser.wait_for_element("#wave-fields:enabled");
-    take_screenshots(&browser, "run-in-waves");
-    let (waves, body) = submit_waves();
-    assert_eq!(waves.len(), 3);
-    start(&nodes[0], waves[0]);
-    end(&nodes[0], waves[0], 0);
-    start(&nodes[1], waves[1]);
-
-    // This is the page of the first wave, and the stop must name the second.
-    browser.wait_for_text("1 done, 1 running, 1 waiting");
-    // A refresh updates the counts before the rows.
-    browser.until("one node to stop", |browser| {
-        browser.is_true("document.querySelectorAll('li [data-act=stop]').length === 1")
-    });
-    take_screenshots(&browser, "script-waves");
-    browser.click("[data-act=stop]");
-    assert_eq!(latest_draft(&site, &world, &browser).1.draft.body, json!({"order": waves[1]}).to_string());
-    end(&nodes[1], waves[1], 1);
-
-    browser.go(&format!("/orders/{}", waves[0].verification_code()));
-    browser.wait_for_element("[data-key=retry] a");
-    browser.click("[data-key=retry] a");
-    browser.wait_for_text("2 selected");
-    let (again, same) = submit_waves();
-    assert_eq!((again.len(), same), (2, body));
-
-    let form = json!({"kind": "restart-service", "nodes": [nodes[0].id()], "body": r#"{"service":"nginx.service"}"#});
-    let restart: DraftView = call(&site, &world.alice, "POST", "/api/host/drafts", &form.to_string()).read();
-    let code = restart.draft.parse().unwrap().verification_code();
-    for other in [&code, &waves[0].verification_code()] {
-        browser.go("/");
-        browser.go(&format!("/restart#again={other}"));
-        browser.wait_for_text("does not name a signed order");
-    }
-    sign(&site, &world, &code, &restart);
-    browser.go("/");
-    browser.go(&format!("/restart#again={code}"));
-    browser.wait_for_text("1 selected");
-    assert_eq!(submit(&site, &world, &browser).1.draft.body, restart.draft.body);
-    assert_eq!(browser.errors(), [""; 0]);
-}
-
-#[test]
 fn only_owners_see_and_find_a_script_by_name() {
     let (site, world) = site_with_owners();
     let nodes = [1, 2].map(|number| Machine::managed(&site, number).id().clone());
@@ -336,4 +126,214 @@ fn only_owners_see_and_find_a_script_by_name() {
     assert!(!page(&viewer, "/orders?q=hunter").contains(code.as_str()));
     let server = format!("/servers/{}", nodes[0]);
     assert!(page(&owner, &server).contains("hunter2") && !page(&viewer, &server).contains("hunter2"));
+}
+
+mod system {
+    use super::*;
+
+    #[test]
+    fn saved_script_runs_stops_and_its_output_is_escaped() {
+        let axe = load_axe();
+        let (site, mut world) = site_with_owners();
+        let [quick, slow, old] = [1, 2, 3].map(|number| Machine::managed(&site, number));
+        add_passkey(&site, 71, &world.alice);
+        let browser = Browser::new(&site);
+        browser.set_session_cookie(&cookie(&sign_in_with_passkey(&site, 71)));
+        allow_stops_on_the_page(&site, &mut world, &browser);
+        assert_eq!([&quick, &slow].map(|node| beat(&site, &world, node, &[])), [None; 2]);
+
+        browser.go("/scripts");
+        browser.click("[data-act=new-script]");
+        browser.wait_for_element("dialog[open]");
+        browser.type_in("#script-name", "disk-usage");
+        browser.type_in("#script", SCRIPT);
+        take_screenshots(&browser, "new-script");
+        browser.click("#script-form button");
+        browser.wait_for_message(false);
+        take_screenshots(&browser, "scripts");
+        browser.click("a[href='/run#script=disk-usage']");
+        browser.until("the saved script", |browser| browser.is_true("document.getElementById('saved')?.value"));
+        browser.click("[data-act=check-shown]");
+        browser.wait_for_text("update lucia-node-agent");
+        assert!(element_text(&browser, "warnings").contains(&format!("for {}:", old.node.hostname)));
+        take_screenshots(&browser, "run");
+        let (code, view) = submit(&site, &world, &browser);
+        let Body::Exec(exec) = view.draft.parse().unwrap().body().clone() else { panic!("another kind") };
+        assert_eq!((exec.script.as_str(), exec.interpreter, exec.user()), (SCRIPT, Interpreter::Bash, "root"));
+        browser.wait_for_text("update lucia-node-agent");
+        take_screenshots(&browser, "unsigned");
+
+        browser.run("window.here = true");
+        let order = sign(&site, &world, &code, &view);
+        for node in [&quick, &slow] {
+            assert_eq!(beat(&site, &world, node, &[]), Some(order));
+            beat(&site, &world, node, &[order]);
+            report(&site, node, "running", json!(order));
+        }
+        browser.wait_for_text("2 running");
+        let (now, row) = (site.now(), |node: &Machine| format!("li[data-key='{}']", node.id()));
+        let shows_output = |node: &Machine| {
+            let text = format!("return document.querySelector(\"{} pre\")?.textContent", row(node));
+            browser.until("the escaped output", |browser| browser.run(&text) == json!(hostile_output().escaped_text()));
+        };
+        let summary = json!({"end": "done", "exitCode": 3, "startedAt": now, "endedAt": now});
+        report(&site, &quick, "results", json!({"order": order, "summary": summary, "output": hostile_output()}));
+        shows_output(&quick);
+
+        browser.click("[data-act=so-far]");
+        let waits = json!({"nodeId": slow.id(), "purpose": "requests", "startId": START, "running": [order]});
+        let waits: RequestsReport = serde_json::from_str(&waits.to_string()).unwrap();
+        let wait = |_| slow.node_call(&site, Endpoint::Requests, slow.sign(&site, &waits)).read::<RequestsReply>();
+        let ask = (0..3).map(wait).find_map(|reply| reply.asks.first().cloned()).unwrap();
+        let so_far = json!({"state": "running", "output": hostile_output()}).to_string();
+        report(&site, &slow, "answers", json!({"id": ask.id, "body": so_far}));
+        shows_output(&slow);
+        assert_eq!(browser.errors(), [""; 0]);
+        take_screenshots(&browser, "running");
+
+        browser.click(&format!("{} [data-act=stop]", row(&slow)));
+        wait_for_state(&browser, "#draft-state", DraftState::Signed);
+        let stop = latest_draft(&site, &world, &browser).1.draft;
+        assert_eq!(stop.body, json!({"order": order}).to_string());
+        assert_eq!(beat(&site, &world, &slow, &[]), Some(OrderId::from_head_json(&stop.head_json)));
+        let summary = json!({"end": "stopped", "startedAt": now, "endedAt": now});
+        report(&site, &slow, "results", json!({"order": order, "summary": summary, "output": JobOutput::default()}));
+        browser.wait_for_text("1 failed, 1 stopped, 1 waiting");
+        browser.until("no output so far", |browser| !browser.is_true("document.querySelector('[data-own]')"));
+        assert!(browser.is_true("window.here && !window.hacked && !document.querySelector('main img, main script')"));
+        take_screenshots(&browser, "stopped");
+
+        add_passkey(&site, 72, &world.victor);
+        let (path, viewer) = (format!("/orders/{code}"), cookie(&sign_in_with_passkey(&site, 72)));
+        for path in [&path, &format!("{path}?node={}", quick.id()), "/orders", "/scripts", "/run"] {
+            let answer = call_in_session(&site, &viewer, "GET", path, "");
+            assert!(
+                answer.status == 200 && !answer.body.contains("sécret") && !answer.body.contains("disk-usage"),
+                "{path}"
+            );
+        }
+        browser.go(&format!("/run#again={code}"));
+        browser.wait_for_text("3 selected");
+        assert_eq!(submit(&site, &world, &browser).1.draft.body, view.draft.body);
+        browser.with_each_document(&axe);
+        assert_eq!([findings(&browser, &path), findings(&browser, "/scripts")].concat(), [""; 0]);
+        browser.run("window.confirm = () => true");
+        browser.click("[data-act=remove-script]");
+        browser.wait_for_element("[data-live=scripts] .empty");
+    }
+
+    #[test]
+    fn nodes_are_labelled_and_restarted_by_label() {
+        let (site, world) = site_with_owners();
+        let [db, other] = [1, 2].map(|number| Machine::managed(&site, number));
+        beat(&site, &world, &db, &[]);
+        add_passkey(&site, 71, &world.alice);
+        let browser = Browser::new(&site);
+        browser.set_session_cookie(&cookie(&sign_in_with_passkey(&site, 71)));
+        for (node, labels) in [(&other, "role=db2"), (&db, "rack=b role=db")] {
+            browser.go(&format!("/servers/{}", node.id()));
+            browser.open_tab("settings");
+            browser.type_in("#labels", labels);
+            browser.click("#labels-form button");
+            browser.wait_for_text(labels);
+        }
+        browser.wait_for_text("lucia-node-agent join --ssh-account admin");
+        browser.screenshot("job-labels");
+        browser.run("scrollTo(0, 0)");
+        take_screenshots(&browser, "server");
+        browser.go("/");
+        take_screenshots(&browser, "servers");
+        browser.type_in("#fleet-filter", "role=db");
+        browser.click("#select-all");
+        browser.click("[data-path='/restart']");
+        browser.wait_for_text("lucia-node-agent policy allow restart");
+        browser.click("[value=restart-service]");
+        browser.wait_for_text("lucia-node-agent policy allow restart-service");
+        browser.type_in("#service", "nginx");
+        take_screenshots(&browser, "restart");
+        let draft = submit(&site, &world, &browser).1.draft;
+        let head = draft.parse().unwrap().head().clone();
+        assert_eq!((draft.body.as_str(), head.nodes), (r#"{"service":"nginx.service"}"#, vec![db.id().clone()]));
+        assert!(
+            matches!(head.terms, Terms::Once { not_after, .. } if not_after.since(head.issued_at).as_secs() == 3600)
+        );
+        assert_eq!(browser.errors(), [""; 0]);
+    }
+
+    #[test]
+    fn script_runs_in_waves_and_is_stopped_and_retried() {
+        let (site, world) = site_with_owners();
+        let nodes = [1, 2, 3].map(|number| Machine::managed(&site, number));
+        nodes.iter().for_each(|node| assert_eq!(beat(&site, &world, node, &[]), None));
+        add_passkey(&site, 71, &world.alice);
+        let browser = Browser::new(&site);
+        browser.set_session_cookie(&cookie(&sign_in_with_passkey(&site, 71)));
+        let submit_waves = || {
+            let (code, first) = submit(&site, &world, &browser);
+            let get = |path: String| call(&site, &world.alice, "GET", &path, "");
+            let rollout: RolloutView = get(PeopleCall::Rollout.path_for(&code)).read();
+            let signed = rollout.waves.iter().map(|wave| {
+                let code = wave.order.verification_code();
+                sign(&site, &world, &code, &get(PeopleCall::Draft.path_for(&code)).read())
+            });
+            (signed.collect::<Vec<_>>(), first.draft.body)
+        };
+        let start = |node: &Machine, order: OrderId| {
+            wait_until("its wave", || {
+                site.advance_clock(Duration::from_secs(1));
+                beat(&site, &world, &nodes[0], &[]).or_else(|| beat(&site, &world, node, &[])) == Some(order)
+            });
+            report(&site, node, "running", json!(order));
+        };
+        let end = |node: &Machine, order: OrderId, exit: u8| {
+            let summary = json!({"end": "done", "exitCode": exit, "startedAt": site.now(), "endedAt": site.now()});
+            report(&site, node, "results", json!({"order": order, "summary": summary, "output": JobOutput::default()}));
+        };
+        browser.go("/run");
+        browser.type_in("#script", "uptime");
+        browser.click("[data-act=check-shown]");
+        browser.wait_for_text("3 selected");
+        browser.click("#in-waves");
+        browser.wait_for_element("#wave-fields:enabled");
+        take_screenshots(&browser, "run-in-waves");
+        let (waves, body) = submit_waves();
+        assert_eq!(waves.len(), 3);
+        start(&nodes[0], waves[0]);
+        end(&nodes[0], waves[0], 0);
+        start(&nodes[1], waves[1]);
+
+        // This is the page of the first wave, and the stop must name the second.
+        browser.wait_for_text("1 done, 1 running, 1 waiting");
+        // A refresh updates the counts before the rows.
+        browser.until("one node to stop", |browser| {
+            browser.is_true("document.querySelectorAll('li [data-act=stop]').length === 1")
+        });
+        take_screenshots(&browser, "script-waves");
+        browser.click("[data-act=stop]");
+        assert_eq!(latest_draft(&site, &world, &browser).1.draft.body, json!({"order": waves[1]}).to_string());
+        end(&nodes[1], waves[1], 1);
+
+        browser.go(&format!("/orders/{}", waves[0].verification_code()));
+        browser.wait_for_element("[data-key=retry] a");
+        browser.click("[data-key=retry] a");
+        browser.wait_for_text("2 selected");
+        let (again, same) = submit_waves();
+        assert_eq!((again.len(), same), (2, body));
+
+        let form =
+            json!({"kind": "restart-service", "nodes": [nodes[0].id()], "body": r#"{"service":"nginx.service"}"#});
+        let restart: DraftView = call(&site, &world.alice, "POST", "/api/host/drafts", &form.to_string()).read();
+        let code = restart.draft.parse().unwrap().verification_code();
+        for other in [&code, &waves[0].verification_code()] {
+            browser.go("/");
+            browser.go(&format!("/restart#again={other}"));
+            browser.wait_for_text("does not name a signed order");
+        }
+        sign(&site, &world, &code, &restart);
+        browser.go("/");
+        browser.go(&format!("/restart#again={code}"));
+        browser.wait_for_text("1 selected");
+        assert_eq!(submit(&site, &world, &browser).1.draft.body, restart.draft.body);
+        assert_eq!(browser.errors(), [""; 0]);
+    }
 }

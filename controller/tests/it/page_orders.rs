@@ -22,7 +22,7 @@ use crate::machine::Machine;
 use crate::owners::{call, freeze, site_with_owners};
 use crate::sign_in::{add_passkey, call_in_session, cookie, sign_in_with_passkey};
 use crate::site::{Site, request};
-use crate::webdriver::{self, Browser};
+use crate::webdriver::Browser;
 
 /// The line of a public key file, with a comment that is not signed.
 const KEY: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAABAgMEBQYHCAkKCwwNDg8QERITFBUWFxgZGhscHR4f alice@laptop";
@@ -171,328 +171,6 @@ fn assert_not_reloaded(browser: &Browser) {
 }
 
 #[test]
-fn ssh_key_is_added_by_keyboard_then_revoked() {
-    if !webdriver::is_available("ssh_key_is_added_by_keyboard_then_revoked") {
-        return;
-    }
-    let (site, world) = site_with_owners();
-    let (node, other) = (Machine::managed(&site, 1), Machine::managed(&site, 2));
-    let browser = signed_in(&site, &world);
-    browser.go("/keys");
-    browser.wait_for_element("[data-live=keys] .empty");
-    browser.wait_until_live();
-    set_reload_marker(&browser);
-    // Past the navigation, into the form, through it and out again, without a mouse.
-    press(&browser, TAB);
-    assert_eq!(browser.run("return document.activeElement.className"), "skip");
-    press(&browser, ENTER);
-    tab_to(&browser, "[data-act=open-dialog]");
-    press(&browser, ENTER);
-    press(&browser, "\u{e00c}");
-    browser.until("Escape to return the focus", |browser| {
-        browser.is_true("document.activeElement.dataset.act === 'open-dialog'")
-    });
-    press(&browser, ENTER);
-    assert_eq!(browser.run("return document.activeElement.id"), "account");
-    press(&browser, "alice");
-    tab_to(&browser, "#key-label");
-    press(&browser, "laptop");
-    tab_to(&browser, "#key-text");
-    press(&browser, KEY);
-    tab_to(&browser, &format!("#choose input[value='{}']", node.id()));
-    press(&browser, " ");
-    assert_eq!(element_text(&browser, "chosen"), "1 selected");
-    crate::page_jobs::take_screenshots(&browser, "keys-form");
-    tab_to(&browser, "#keys-form button[type='submit']");
-    press(&browser, ENTER);
-    let (code, view) = latest_draft(&site, &world, &browser);
-    browser
-        .until("the focus where it goes on", |browser| browser.run("return document.activeElement.id") == "draft-head");
-    let read = view.draft.parse().unwrap();
-    assert_eq!(read.head().nodes, [node.id().clone()], "the chosen one by its id, and no other");
-    let Body::SshKey(SshKeyOrder::Grant(grant)) = read.body() else { panic!("another order") };
-    assert_eq!(grant.key.key().to_string(), KEY.rsplit_once(' ').unwrap().0);
-    wait_for_state(&browser, BOX, DraftState::Drafted);
-    browser.screenshot("keys-drafted");
-    // Signed elsewhere and carried out by the node: the page shows both by itself. The draft's box and the list never
-    // disagree about the order.
-    browser.run(&format!(
-        "window.split = []; const look = () => {{ const tag = document.querySelector('[data-standing=\"{code}\"]'); \
-         const box = document.getElementById('draft-state').textContent.toLowerCase(); \
-         if (tag && !box.startsWith(tag.textContent)) window.split.push([tag.textContent, box]); requestAnimationFrame(look); }}; look()"
-    ));
-    let order_id = sign(&site, &world, &code, &view);
-    wait_for_state(&browser, BOX, DraftState::Signed);
-    assert_eq!(beat(&site, &world, &other, Vec::new()), None, "it is not for the other node");
-    execute_order(&site, &world, &node, order_id);
-    let (change, signer) = (read.dated_change().unwrap(), OrderSigner::from(&world.alice.sign(&view.draft)));
-    let (signers, label) = ([signer].into_iter().collect(), grant.label.clone());
-    let origin = Some(StateOrigin { order: order_id, signed_at: change.signed_at, signers, label });
-    let status = StateStatus { kind: change.kind, subject: change.subject, origin, expires_at: None, problem: None };
-    report_keys(&site, &world, &node, vec![status]);
-    wait_for_state(&browser, BOX, DraftState::Done);
-    assert_eq!(browser.run("return window.split"), value!([]));
-    let print = grant.key.key().fingerprint();
-    assert!(print.starts_with(PRINT));
-    browser.wait_for_text(&print);
-    assert_not_reloaded(&browser);
-    browser.screenshot("keys-given");
-    // Its own document has the words of the signed bytes.
-    browser.click("#draft-link");
-    browser.wait_for_path(&format!("/orders/{code}"));
-    browser.wait_for_text(&print);
-    browser.screenshot("order");
-    // A link from a server's page selects that server.
-    browser.go(&format!("/keys#{}", other.id()));
-    browser.until("the linked node", |browser| element_text(browser, "chosen") == "1 selected");
-    // Its button revokes it in the whole fleet.
-    browser.go("/keys");
-    browser.wait_until_live();
-    set_reload_marker(&browser);
-    browser.click("[data-act='revoke-key']");
-    let (code, view) = latest_draft(&site, &world, &browser);
-    let read = view.draft.parse().unwrap();
-    let Body::SshKey(SshKeyOrder::Revoke(revocation)) = read.body() else { panic!("another order") };
-    assert!(revocation.whole_fleet && revocation.fingerprint.as_str() == print);
-    let order_id = sign(&site, &world, &code, &view);
-    for node in [&node, &other] {
-        execute_order(&site, &world, node, order_id);
-        report_keys(&site, &world, node, Vec::new());
-    }
-    wait_for_state(&browser, BOX, DraftState::Done);
-    browser.wait_for_element("[data-live=keys] .empty");
-    assert_not_reloaded(&browser);
-    assert_eq!(browser.errors(), Vec::<String>::new());
-}
-
-#[test]
-fn removed_node_name_shows_the_replace_command() {
-    if !webdriver::is_available("removed_node_name_shows_the_replace_command") {
-        return;
-    }
-    let (site, world) = site_with_owners();
-    let (old, waiting) = (Machine::managed(&site, 1), Machine::new(9));
-    assert_eq!(site.operator_call("DELETE", &PeopleCall::Remove.path_for(old.id()), "").status, 200);
-    assert_eq!(waiting.discover(&site).status, 200);
-    let browser = signed_in(&site, &world);
-    browser.go(&format!("/devices/{}", waiting.id()));
-    browser.type_in("#hostname", old.node.hostname.as_str());
-    // Leaving the field brings up a notice, which moves the disks.
-    press(&browser, TAB);
-    browser.wait_for_element("#replaces:not([hidden])");
-    browser.click("[name='disk']");
-    browser.wait_for_text(&format!("--hostname {0} --disk disk0 --replaces {0}", old.node.hostname));
-    assert!(browser.is_true("!document.getElementById('hostname').validity.valid"));
-    assert_eq!(browser.errors(), Vec::<String>::new());
-}
-
-#[test]
-fn clone_is_resolved_and_another_session_is_ended() {
-    if !webdriver::is_available("clone_is_resolved_and_another_session_is_ended") {
-        return;
-    }
-    let (site, world) = site_with_owners();
-    let (node, other) = (Machine::managed(&site, 1), Machine::managed(&site, 2));
-    // One of them takes orders, so it needs no attention.
-    assert_eq!(beat(&site, &world, &other, Vec::new()), None);
-    let browser = signed_in(&site, &world);
-    let link = format!("a[href='/servers/{}']", node.id());
-    browser.run(&format!("document.querySelector(\"{link}\").focus()"));
-    set_reload_marker(&browser);
-    freeze(&site, &node);
-    let view: NodeView = call(&site, &world.alice, "GET", &PeopleCall::Node.path_for(node.id()), "").read();
-    assert!(view.node.frozen);
-    let looks = Diagnosis::from_view(&view, &[]).problem_summaries().join("; ");
-    let cell = format!("return document.querySelector(\"tr[data-node='{}']\").lastElementChild.textContent", node.id());
-    browser.until(&looks, |browser| browser.run(&cell).as_str().is_some_and(|text| text.trim() == looks));
-    // A machine that appears meanwhile does not move the focus.
-    let waiting = Machine::new(9);
-    assert_eq!(waiting.discover(&site).status, 200);
-    browser.wait_for_text(waiting.node.fingerprint.verification_code().as_str());
-    assert_eq!(browser.run(&format!("return document.activeElement.matches(\"{link}\")")), true);
-    // The reader filters for nodes that need attention, and the filter survives updates of the list.
-    browser.click("[data-only=attention]");
-    let seen = "return [...document.querySelectorAll('tr[data-node]')].filter((row) => !row.hidden).length";
-    browser.until("the one that wants a look", |browser| browser.run(seen) == 1);
-    let another = Machine::new(10);
-    assert_eq!(another.discover(&site).status, 200);
-    browser.wait_for_text(another.node.fingerprint.verification_code().as_str());
-    assert_eq!(browser.run(seen), 1);
-    browser.click("[data-only=attention]");
-    browser.until("all of them", |browser| browser.run(seen) == 2);
-    assert_not_reloaded(&browser);
-    browser.screenshot("clone-in-list");
-    browser.click(&link);
-    browser.wait_for_element(".why li strong");
-    browser.wait_until_live();
-    browser.screenshot("clone");
-    browser.click("[data-kind='clone-decision']");
-    let (code, view) = latest_draft(&site, &world, &browser);
-    let read = view.draft.parse().unwrap();
-    let Body::CloneDecision(decision) = read.body() else { panic!("another order") };
-    assert_eq!((decision.decision, decision.start_id.is_some()), (Decision::Keep, true));
-    sign(&site, &world, &code, &view);
-    wait_for_state(&browser, BOX, DraftState::Signed);
-    browser.screenshot("clone-decided");
-    // The page reports a name that is in use, and replacing that node needs the owner key. Then the page continues, and
-    // the order that admits the machine names the node it replaces.
-    browser.go(&format!("/devices/{}", waiting.id()));
-    browser.type_in("#hostname", other.node.hostname.as_str());
-    browser.type_in("#erase", "ERASE");
-    browser.until("the known name", |browser| browser.is_true("!document.getElementById('replaces').hidden"));
-    browser.click("[name='disk']");
-    browser.click("[name='same']");
-    browser.wait_for_text(&format!("--hostname {0} --disk disk0 --replaces {0}", other.node.hostname));
-    browser.screenshot("replaces");
-    set_reload_marker(&browser);
-    browser.click("#approve-form button[type='submit']");
-    let phase = || {
-        let onboarding: OnboardingView = site.operator_call("GET", "/api/host/onboarding", "").read();
-        onboarding.machines.iter().find(|machine| machine.node_id == *waiting.id()).unwrap().phase
-    };
-    assert_eq!(phase(), MachinePhase::Discovered, "the form is not sent");
-    let form = format!(
-        r#"{{"hostname":"{}","diskId":"disk0","confirmation":"ERASE","replaces":"{}"}}"#,
-        other.node.hostname,
-        other.id()
-    );
-    let path = PeopleCall::Approve.path_for(waiting.id());
-    assert_eq!(call(&site, &world.alice, "POST", &path, &form).status, 200);
-    // The refresh that adds the button then shortens the page, which can scroll it.
-    browser.wait_for_element("section[hidden] > #approve-form");
-    browser.click("[data-kind='admit']");
-    assert_not_reloaded(&browser);
-    let (_, view) = latest_draft(&site, &world, &browser);
-    let read = view.draft.parse().unwrap();
-    let Body::Admit(admit) = read.body() else { panic!("another order") };
-    assert_eq!((read.head().kind, admit.replaces.as_ref()), (OrderKind::Admit, Some(other.id())));
-    assert_eq!(phase(), MachinePhase::Approved);
-    // One is rejected and restored, on the list itself.
-    let third = Machine::new(11);
-    assert_eq!(third.discover(&site).status, 200);
-    assert_eq!(site.operator_call("POST", &PeopleCall::Reject.path_for(third.id()), "").status, 200);
-    browser.go("/");
-    browser.click(".strip summary");
-    browser.click("[data-act='restore']");
-    browser.wait_for_message(false);
-    // A session elsewhere is listed, ended from here, and stops working there.
-    add_passkey(&site, 71, &world.alice);
-    let elsewhere = cookie(&sign_in_with_passkey(&site, 71));
-    assert_eq!(call_in_session(&site, &elsewhere, "GET", "/api/host/nodes", "").status, 200);
-    browser.go("/account");
-    browser.wait_for_element("[data-act='end-session']:not([data-current])");
-    set_reload_marker(&browser);
-    browser.click("[data-act='end-session']:not([data-current])");
-    browser.wait_for_message(false);
-    assert_not_reloaded(&browser);
-    assert_eq!(call_in_session(&site, &elsewhere, "GET", "/api/host/nodes", "").code(), "actor_required");
-    browser.screenshot("owners-session-ended");
-    assert_eq!(browser.errors(), Vec::<String>::new());
-}
-
-#[test]
-fn errors_appear_beside_the_button_and_block_submission() {
-    if !webdriver::is_available("errors_appear_beside_the_button_and_block_submission") {
-        return;
-    }
-    let (site, world) = site_with_owners();
-    let node = Machine::managed(&site, 1);
-    let browser = signed_in(&site, &world);
-    let is_beside = |browser: &Browser, css: &str| {
-        let seen = format!(
-            "const notice = document.getElementById('notice'), box = notice.getBoundingClientRect(); \
-             return notice.role === 'alert' && document.activeElement === notice && box.top >= 0 && box.bottom <= innerHeight \
-             && document.querySelector({css}).compareDocumentPosition(notice) === Node.DOCUMENT_POSITION_FOLLOWING",
-            css = value!(css)
-        );
-        browser.until("what is wrong, beside what was pressed", |browser| browser.run(&seen) == true);
-    };
-    browser.go("/keys");
-    browser.click("[data-act=open-dialog]");
-    browser.type_in("#account", "alise");
-    browser.type_in("#key-label", "laptop");
-    browser.until("a word on the account", |browser| browser.is_true("!document.getElementById('account-new').hidden"));
-    browser.run(&format!("document.querySelector(\"#choose input[value='{}']\").click()", node.id()));
-    let submit = "#keys-form button[type='submit']";
-    for (key, why) in
-        [("ssh-dss AAAA", "kind"), ("ssh-rsa !", "base64"), ("ssh-rsa AAAAC3NzaC1lZDI1NTE5AAAAIAAB", "blob")]
-    {
-        browser.run(&format!("document.getElementById('key-text').value = {}", value!(key)));
-        browser.click(submit);
-        wait_for_key_error(&browser, why);
-        is_beside(&browser, submit);
-    }
-    browser.screenshot("key-refused");
-    let drafts: DraftsView = call(&site, &world.alice, "GET", PeopleCall::Drafts.path(), "").read();
-    assert_eq!(drafts.drafts, []);
-    // The message must stay when a refresh replaces the content.
-    browser.go("/account");
-    browser.wait_until_live();
-    let end = "[data-act='end-session']";
-    browser.run(&format!(
-        "const button = document.querySelector({end}); delete button.dataset.current; \
-         button.dataset.code = '0000-0000-0000'; button.click()",
-        end = value!(end)
-    ));
-    is_beside(&browser, end);
-    let looked = format!("return document.querySelector({}).dataset.code !== '0000-0000-0000'", value!(end));
-    browser.until("another look", |browser| browser.run(&looked) == true);
-    is_beside(&browser, end);
-    // The console names the refused call and nothing else.
-    assert!(browser.errors().iter().all(|error| error.contains("0000-0000-0000")));
-}
-
-#[test]
-fn a_pasted_private_key_stays_in_no_field() {
-    if !webdriver::is_available("a_pasted_private_key_stays_in_no_field") {
-        return;
-    }
-    let (site, world) = site_with_owners();
-    let node = Machine::managed(&site, 1);
-    let browser = signed_in(&site, &world);
-    browser.go("/keys");
-    browser.click("[data-act=open-dialog]");
-    browser.type_in("#account", "alise");
-    browser.type_in("#key-label", "laptop");
-    browser.run(&format!("document.querySelector(\"#choose input[value='{}']\").click()", node.id()));
-    let field_value = "return document.getElementById('key-text').value";
-    for key in ["-----BEGIN OPENSSH PRIVATE KEY-----\nb3BlbnNzaC1rZXk=", "PuTTY-User-Key-File-3: ssh-ed25519"] {
-        // As after a paste, and as after a browser's autofill.
-        for event in ["field.dispatchEvent(new Event('input', { bubbles: true }))", "field.form.requestSubmit()"] {
-            browser.run(&format!(
-                "const field = document.getElementById('key-text'); field.value = {}; {event}",
-                value!(key)
-            ));
-            browser.until("the field is empty", |browser| browser.run(field_value) == "");
-            wait_for_key_error(&browser, "private");
-        }
-    }
-    browser.type_in("#key-label", "PRIVATE KEY");
-    assert_eq!(browser.run("return document.getElementById('key-label').value"), "");
-    let drafts: DraftsView = call(&site, &world.alice, "GET", PeopleCall::Drafts.path(), "").read();
-    assert_eq!(drafts.drafts, []);
-}
-
-#[test]
-fn phone_column_labels_do_not_overlap_rows() {
-    if !webdriver::is_available("phone_column_labels_do_not_overlap_rows") {
-        return;
-    }
-    let (site, world) = site_with_owners();
-    let browser = signed_in(&site, &world);
-    browser.set_width(360);
-    browser.go("/account");
-    let tall = "return [...document.querySelectorAll('.rows td[data-name]')].filter((cell) => cell.offsetHeight > 0) \
-                .map((cell) => [cell.dataset.name, cell.clientHeight - parseFloat(getComputedStyle(cell, '::before').height)])";
-    browser.until("the list", |browser| browser.run(tall).as_array().is_some_and(|cells| cells.len() > 3));
-    let cells = browser.run(tall);
-    for cell in cells.as_array().unwrap() {
-        assert!(cell[1].as_f64().is_some_and(|room| room >= -0.5), "{cell}");
-    }
-    browser.screenshot("account-phone");
-}
-
-#[test]
 fn applicant_is_shown_with_the_approve_command() {
     let (site, world) = site_with_owners();
     add_passkey(&site, 71, &world.alice);
@@ -533,83 +211,390 @@ fn orders_and_audit_accept_only_valid_paging_queries() {
     assert_eq!(site.send(&request("GET", "/audit?before=1", &[], "")).status, 303);
 }
 
-#[test]
-fn order_for_a_removed_node_shows_its_end() {
-    if !webdriver::is_available("order_for_a_removed_node_shows_its_end") {
-        return;
-    }
-    let (site, world) = site_with_owners();
-    let (node, other) = (Machine::managed(&site, 1), Machine::managed(&site, 2));
-    let browser = signed_in(&site, &world);
-    browser.go(&format!("/servers/{}", node.id()));
-    browser.open_tab("settings");
-    browser.click("[data-act='draft'][data-kind='remove-identity']");
-    wait_for_state(&browser, BOX, DraftState::Drafted);
-    // Keys for two nodes, one of which is removed before it receives the order.
-    browser.go("/keys");
-    browser.click("[data-act=open-dialog]");
-    browser.type_in("#account", "alice");
-    browser.type_in("#key-label", "laptop");
-    browser.type_in("#key-text", KEY);
-    browser.click(&format!("#choose input[value='{}']", node.id()));
-    browser.click("#keys-form button[type='submit']");
-    wait_for_state(&browser, BOX, DraftState::Drafted);
-    set_reload_marker(&browser);
-    assert_eq!(site.operator_call("DELETE", &PeopleCall::Remove.path_for(node.id()), "").status, 200);
-    let name = &node.node.hostname;
-    wait_for_state(&browser, BOX, DraftState::NobodyLeft);
-    assert!(element_text(&browser, "draft-state").contains(name.as_str()));
-    browser.screenshot("nobody-left");
-    assert_not_reloaded(&browser);
-    browser.click("#draft-link");
-    browser.wait_for_element(&format!("#main table a[href='/servers/{}']", node.id()));
-    browser.screenshot("order-nobody-left");
-    browser.click(&format!("main a[href='/servers/{}']", node.id()));
-    browser.wait_for_element("[data-live=removed]");
-    browser.wait_for_text(&format!("lucia-enrollment-worker confirm-removals {name}"));
-    assert!(browser.is_true(r"!/\dT\d\d:/.test(document.querySelector('main').innerText)"), "times are local");
-    crate::page_jobs::take_screenshots(&browser, "removed");
-    browser.go(&format!("/servers/{}", other.id()));
-    browser.wait_for_text("Last heartbeat");
-    assert_eq!(browser.errors(), Vec::<String>::new());
-}
+mod system {
+    use super::*;
 
-#[test]
-fn open_page_follows_its_subject_through_changes() {
-    if !webdriver::is_available("open_page_follows_its_subject_through_changes") {
-        return;
-    }
-    let (site, world) = site_with_owners();
-    let node = Machine::managed(&site, 1);
-    let (comes, goes) = (Machine::new(7), Machine::new(9));
-    let browser = signed_in(&site, &world);
-    let has =
-        |part: &str| browser.run(&format!("return document.querySelector('[data-live={part}]') !== null")) == true;
-    let open = |path: &str, part: &str| {
-        browser.go(path);
+    #[test]
+    fn ssh_key_is_added_by_keyboard_then_revoked() {
+        let (site, world) = site_with_owners();
+        let (node, other) = (Machine::managed(&site, 1), Machine::managed(&site, 2));
+        let browser = signed_in(&site, &world);
+        browser.go("/keys");
+        browser.wait_for_element("[data-live=keys] .empty");
         browser.wait_until_live();
-        assert!(has(part), "{path} has {part}");
-    };
-    // A node is removed, and an open draft about it goes with it.
-    open(&format!("/servers/{}", node.id()), "server");
-    browser.open_tab("settings");
-    browser.click("[data-act='draft'][data-kind='remove-identity']");
-    wait_for_state(&browser, BOX, DraftState::Drafted);
-    assert_eq!(site.operator_call("DELETE", &PeopleCall::Remove.path_for(node.id()), "").status, 200);
-    browser.wait_for_element("[data-live=removed]");
-    browser.wait_for_text(node.node.hostname.as_str());
-    assert!(has("removed") && !has("server") && !has("actions"), "nothing of the node is left");
-    browser.screenshot("removed-open");
-    // A machine that becomes a node is shown as one, with its name as the heading.
-    assert_eq!(comes.discover(&site).status, 200);
-    open(&format!("/devices/{}", comes.id()), "machine-state");
-    let comes = Machine::managed(&site, 7);
-    browser.until("the document of the node", |_| has("server"));
-    assert_eq!(browser.run("return document.querySelector('h1').textContent"), comes.node.hostname.as_str());
-    // A dismissed machine is shown as gone.
-    assert_eq!(goes.discover(&site).status, 200);
-    assert_eq!(site.operator_call("POST", &PeopleCall::Reject.path_for(goes.id()), "").status, 200);
-    open(&format!("/devices/{}", goes.id()), "machine-state");
-    assert_eq!(site.operator_call("POST", &PeopleCall::Dismiss.path_for(goes.id()), "").status, 200);
-    browser.until("the end of its document", |_| !has("machine-state"));
+        set_reload_marker(&browser);
+        // Past the navigation, into the form, through it and out again, without a mouse.
+        press(&browser, TAB);
+        assert_eq!(browser.run("return document.activeElement.className"), "skip");
+        press(&browser, ENTER);
+        tab_to(&browser, "[data-act=open-dialog]");
+        press(&browser, ENTER);
+        press(&browser, "\u{e00c}");
+        browser.until("Escape to return the focus", |browser| {
+            browser.is_true("document.activeElement.dataset.act === 'open-dialog'")
+        });
+        press(&browser, ENTER);
+        assert_eq!(browser.run("return document.activeElement.id"), "account");
+        press(&browser, "alice");
+        tab_to(&browser, "#key-label");
+        press(&browser, "laptop");
+        tab_to(&browser, "#key-text");
+        press(&browser, KEY);
+        tab_to(&browser, &format!("#choose input[value='{}']", node.id()));
+        press(&browser, " ");
+        assert_eq!(element_text(&browser, "chosen"), "1 selected");
+        crate::page_jobs::take_screenshots(&browser, "keys-form");
+        tab_to(&browser, "#keys-form button[type='submit']");
+        press(&browser, ENTER);
+        let (code, view) = latest_draft(&site, &world, &browser);
+        browser.until("the focus where it goes on", |browser| {
+            browser.run("return document.activeElement.id") == "draft-head"
+        });
+        let read = view.draft.parse().unwrap();
+        assert_eq!(read.head().nodes, [node.id().clone()], "the chosen one by its id, and no other");
+        let Body::SshKey(SshKeyOrder::Grant(grant)) = read.body() else { panic!("another order") };
+        assert_eq!(grant.key.key().to_string(), KEY.rsplit_once(' ').unwrap().0);
+        wait_for_state(&browser, BOX, DraftState::Drafted);
+        browser.screenshot("keys-drafted");
+        // Signed elsewhere and carried out by the node: the page shows both by itself. The draft's box and the list never
+        // disagree about the order.
+        browser.run(&format!(
+        "window.split = []; const look = () => {{ const tag = document.querySelector('[data-standing=\"{code}\"]'); \
+         const box = document.getElementById('draft-state').textContent.toLowerCase(); \
+         if (tag && !box.startsWith(tag.textContent)) window.split.push([tag.textContent, box]); requestAnimationFrame(look); }}; look()"
+    ));
+        let order_id = sign(&site, &world, &code, &view);
+        wait_for_state(&browser, BOX, DraftState::Signed);
+        assert_eq!(beat(&site, &world, &other, Vec::new()), None, "it is not for the other node");
+        execute_order(&site, &world, &node, order_id);
+        let (change, signer) = (read.dated_change().unwrap(), OrderSigner::from(&world.alice.sign(&view.draft)));
+        let (signers, label) = ([signer].into_iter().collect(), grant.label.clone());
+        let origin = Some(StateOrigin { order: order_id, signed_at: change.signed_at, signers, label });
+        let status =
+            StateStatus { kind: change.kind, subject: change.subject, origin, expires_at: None, problem: None };
+        report_keys(&site, &world, &node, vec![status]);
+        wait_for_state(&browser, BOX, DraftState::Done);
+        assert_eq!(browser.run("return window.split"), value!([]));
+        let print = grant.key.key().fingerprint();
+        assert!(print.starts_with(PRINT));
+        browser.wait_for_text(&print);
+        assert_not_reloaded(&browser);
+        browser.screenshot("keys-given");
+        // Its own document has the words of the signed bytes.
+        browser.click("#draft-link");
+        browser.wait_for_path(&format!("/orders/{code}"));
+        browser.wait_for_text(&print);
+        browser.screenshot("order");
+        // A link from a server's page selects that server.
+        browser.go(&format!("/keys#{}", other.id()));
+        browser.until("the linked node", |browser| element_text(browser, "chosen") == "1 selected");
+        // Its button revokes it in the whole fleet.
+        browser.go("/keys");
+        browser.wait_until_live();
+        set_reload_marker(&browser);
+        browser.click("[data-act='revoke-key']");
+        let (code, view) = latest_draft(&site, &world, &browser);
+        let read = view.draft.parse().unwrap();
+        let Body::SshKey(SshKeyOrder::Revoke(revocation)) = read.body() else { panic!("another order") };
+        assert!(revocation.whole_fleet && revocation.fingerprint.as_str() == print);
+        let order_id = sign(&site, &world, &code, &view);
+        for node in [&node, &other] {
+            execute_order(&site, &world, node, order_id);
+            report_keys(&site, &world, node, Vec::new());
+        }
+        wait_for_state(&browser, BOX, DraftState::Done);
+        browser.wait_for_element("[data-live=keys] .empty");
+        assert_not_reloaded(&browser);
+        assert_eq!(browser.errors(), Vec::<String>::new());
+    }
+
+    #[test]
+    fn removed_node_name_shows_the_replace_command() {
+        let (site, world) = site_with_owners();
+        let (old, waiting) = (Machine::managed(&site, 1), Machine::new(9));
+        assert_eq!(site.operator_call("DELETE", &PeopleCall::Remove.path_for(old.id()), "").status, 200);
+        assert_eq!(waiting.discover(&site).status, 200);
+        let browser = signed_in(&site, &world);
+        browser.go(&format!("/devices/{}", waiting.id()));
+        browser.type_in("#hostname", old.node.hostname.as_str());
+        // Leaving the field brings up a notice, which moves the disks.
+        press(&browser, TAB);
+        browser.wait_for_element("#replaces:not([hidden])");
+        browser.click("[name='disk']");
+        browser.wait_for_text(&format!("--hostname {0} --disk disk0 --replaces {0}", old.node.hostname));
+        assert!(browser.is_true("!document.getElementById('hostname').validity.valid"));
+        assert_eq!(browser.errors(), Vec::<String>::new());
+    }
+
+    #[test]
+    fn clone_is_resolved_and_another_session_is_ended() {
+        let (site, world) = site_with_owners();
+        let (node, other) = (Machine::managed(&site, 1), Machine::managed(&site, 2));
+        // One of them takes orders, so it needs no attention.
+        assert_eq!(beat(&site, &world, &other, Vec::new()), None);
+        let browser = signed_in(&site, &world);
+        let link = format!("a[href='/servers/{}']", node.id());
+        browser.run(&format!("document.querySelector(\"{link}\").focus()"));
+        set_reload_marker(&browser);
+        freeze(&site, &node);
+        let view: NodeView = call(&site, &world.alice, "GET", &PeopleCall::Node.path_for(node.id()), "").read();
+        assert!(view.node.frozen);
+        let looks = Diagnosis::from_view(&view, &[]).problem_summaries().join("; ");
+        let cell =
+            format!("return document.querySelector(\"tr[data-node='{}']\").lastElementChild.textContent", node.id());
+        browser.until(&looks, |browser| browser.run(&cell).as_str().is_some_and(|text| text.trim() == looks));
+        // A machine that appears meanwhile does not move the focus.
+        let waiting = Machine::new(9);
+        assert_eq!(waiting.discover(&site).status, 200);
+        browser.wait_for_text(waiting.node.fingerprint.verification_code().as_str());
+        assert_eq!(browser.run(&format!("return document.activeElement.matches(\"{link}\")")), true);
+        // The reader filters for nodes that need attention, and the filter survives updates of the list.
+        browser.click("[data-only=attention]");
+        let seen = "return [...document.querySelectorAll('tr[data-node]')].filter((row) => !row.hidden).length";
+        browser.until("the one that wants a look", |browser| browser.run(seen) == 1);
+        let another = Machine::new(10);
+        assert_eq!(another.discover(&site).status, 200);
+        browser.wait_for_text(another.node.fingerprint.verification_code().as_str());
+        assert_eq!(browser.run(seen), 1);
+        browser.click("[data-only=attention]");
+        browser.until("all of them", |browser| browser.run(seen) == 2);
+        assert_not_reloaded(&browser);
+        browser.screenshot("clone-in-list");
+        browser.click(&link);
+        browser.wait_for_element(".why li strong");
+        browser.wait_until_live();
+        browser.screenshot("clone");
+        browser.click("[data-kind='clone-decision']");
+        let (code, view) = latest_draft(&site, &world, &browser);
+        let read = view.draft.parse().unwrap();
+        let Body::CloneDecision(decision) = read.body() else { panic!("another order") };
+        assert_eq!((decision.decision, decision.start_id.is_some()), (Decision::Keep, true));
+        sign(&site, &world, &code, &view);
+        wait_for_state(&browser, BOX, DraftState::Signed);
+        browser.screenshot("clone-decided");
+        // The page reports a name that is in use, and replacing that node needs the owner key. Then the page continues, and
+        // the order that admits the machine names the node it replaces.
+        browser.go(&format!("/devices/{}", waiting.id()));
+        browser.type_in("#hostname", other.node.hostname.as_str());
+        browser.type_in("#erase", "ERASE");
+        browser.until("the known name", |browser| browser.is_true("!document.getElementById('replaces').hidden"));
+        browser.click("[name='disk']");
+        browser.click("[name='same']");
+        browser.wait_for_text(&format!("--hostname {0} --disk disk0 --replaces {0}", other.node.hostname));
+        browser.screenshot("replaces");
+        set_reload_marker(&browser);
+        browser.click("#approve-form button[type='submit']");
+        let phase = || {
+            let onboarding: OnboardingView = site.operator_call("GET", "/api/host/onboarding", "").read();
+            onboarding.machines.iter().find(|machine| machine.node_id == *waiting.id()).unwrap().phase
+        };
+        assert_eq!(phase(), MachinePhase::Discovered, "the form is not sent");
+        let form = format!(
+            r#"{{"hostname":"{}","diskId":"disk0","confirmation":"ERASE","replaces":"{}"}}"#,
+            other.node.hostname,
+            other.id()
+        );
+        let path = PeopleCall::Approve.path_for(waiting.id());
+        assert_eq!(call(&site, &world.alice, "POST", &path, &form).status, 200);
+        // The refresh that adds the button then shortens the page, which can scroll it.
+        browser.wait_for_element("section[hidden] > #approve-form");
+        browser.click("[data-kind='admit']");
+        assert_not_reloaded(&browser);
+        let (_, view) = latest_draft(&site, &world, &browser);
+        let read = view.draft.parse().unwrap();
+        let Body::Admit(admit) = read.body() else { panic!("another order") };
+        assert_eq!((read.head().kind, admit.replaces.as_ref()), (OrderKind::Admit, Some(other.id())));
+        assert_eq!(phase(), MachinePhase::Approved);
+        // One is rejected and restored, on the list itself.
+        let third = Machine::new(11);
+        assert_eq!(third.discover(&site).status, 200);
+        assert_eq!(site.operator_call("POST", &PeopleCall::Reject.path_for(third.id()), "").status, 200);
+        browser.go("/");
+        browser.click(".strip summary");
+        browser.click("[data-act='restore']");
+        browser.wait_for_message(false);
+        // A session elsewhere is listed, ended from here, and stops working there.
+        add_passkey(&site, 71, &world.alice);
+        let elsewhere = cookie(&sign_in_with_passkey(&site, 71));
+        assert_eq!(call_in_session(&site, &elsewhere, "GET", "/api/host/nodes", "").status, 200);
+        browser.go("/account");
+        browser.wait_for_element("[data-act='end-session']:not([data-current])");
+        set_reload_marker(&browser);
+        browser.click("[data-act='end-session']:not([data-current])");
+        browser.wait_for_message(false);
+        assert_not_reloaded(&browser);
+        assert_eq!(call_in_session(&site, &elsewhere, "GET", "/api/host/nodes", "").code(), "actor_required");
+        browser.screenshot("owners-session-ended");
+        assert_eq!(browser.errors(), Vec::<String>::new());
+    }
+
+    #[test]
+    fn errors_appear_beside_the_button_and_block_submission() {
+        let (site, world) = site_with_owners();
+        let node = Machine::managed(&site, 1);
+        let browser = signed_in(&site, &world);
+        let is_beside = |browser: &Browser, css: &str| {
+            let seen = format!(
+                "const notice = document.getElementById('notice'), box = notice.getBoundingClientRect(); \
+             return notice.role === 'alert' && document.activeElement === notice && box.top >= 0 && box.bottom <= innerHeight \
+             && document.querySelector({css}).compareDocumentPosition(notice) === Node.DOCUMENT_POSITION_FOLLOWING",
+                css = value!(css)
+            );
+            browser.until("what is wrong, beside what was pressed", |browser| browser.run(&seen) == true);
+        };
+        browser.go("/keys");
+        browser.click("[data-act=open-dialog]");
+        browser.type_in("#account", "alise");
+        browser.type_in("#key-label", "laptop");
+        browser.until("a word on the account", |browser| {
+            browser.is_true("!document.getElementById('account-new').hidden")
+        });
+        browser.run(&format!("document.querySelector(\"#choose input[value='{}']\").click()", node.id()));
+        let submit = "#keys-form button[type='submit']";
+        for (key, why) in
+            [("ssh-dss AAAA", "kind"), ("ssh-rsa !", "base64"), ("ssh-rsa AAAAC3NzaC1lZDI1NTE5AAAAIAAB", "blob")]
+        {
+            browser.run(&format!("document.getElementById('key-text').value = {}", value!(key)));
+            browser.click(submit);
+            wait_for_key_error(&browser, why);
+            is_beside(&browser, submit);
+        }
+        browser.screenshot("key-refused");
+        let drafts: DraftsView = call(&site, &world.alice, "GET", PeopleCall::Drafts.path(), "").read();
+        assert_eq!(drafts.drafts, []);
+        // The message must stay when a refresh replaces the content.
+        browser.go("/account");
+        browser.wait_until_live();
+        let end = "[data-act='end-session']";
+        browser.run(&format!(
+            "const button = document.querySelector({end}); delete button.dataset.current; \
+         button.dataset.code = '0000-0000-0000'; button.click()",
+            end = value!(end)
+        ));
+        is_beside(&browser, end);
+        let looked = format!("return document.querySelector({}).dataset.code !== '0000-0000-0000'", value!(end));
+        browser.until("another look", |browser| browser.run(&looked) == true);
+        is_beside(&browser, end);
+        // The console names the refused call and nothing else.
+        assert!(browser.errors().iter().all(|error| error.contains("0000-0000-0000")));
+    }
+
+    #[test]
+    fn a_pasted_private_key_stays_in_no_field() {
+        let (site, world) = site_with_owners();
+        let node = Machine::managed(&site, 1);
+        let browser = signed_in(&site, &world);
+        browser.go("/keys");
+        browser.click("[data-act=open-dialog]");
+        browser.type_in("#account", "alise");
+        browser.type_in("#key-label", "laptop");
+        browser.run(&format!("document.querySelector(\"#choose input[value='{}']\").click()", node.id()));
+        let field_value = "return document.getElementById('key-text').value";
+        for key in ["-----BEGIN OPENSSH PRIVATE KEY-----\nb3BlbnNzaC1rZXk=", "PuTTY-User-Key-File-3: ssh-ed25519"] {
+            // As after a paste, and as after a browser's autofill.
+            for event in ["field.dispatchEvent(new Event('input', { bubbles: true }))", "field.form.requestSubmit()"] {
+                browser.run(&format!(
+                    "const field = document.getElementById('key-text'); field.value = {}; {event}",
+                    value!(key)
+                ));
+                browser.until("the field is empty", |browser| browser.run(field_value) == "");
+                wait_for_key_error(&browser, "private");
+            }
+        }
+        browser.type_in("#key-label", "PRIVATE KEY");
+        assert_eq!(browser.run("return document.getElementById('key-label').value"), "");
+        let drafts: DraftsView = call(&site, &world.alice, "GET", PeopleCall::Drafts.path(), "").read();
+        assert_eq!(drafts.drafts, []);
+    }
+
+    #[test]
+    fn phone_column_labels_do_not_overlap_rows() {
+        let (site, world) = site_with_owners();
+        let browser = signed_in(&site, &world);
+        browser.set_width(360);
+        browser.go("/account");
+        let tall = "return [...document.querySelectorAll('.rows td[data-name]')].filter((cell) => cell.offsetHeight > 0) \
+                .map((cell) => [cell.dataset.name, cell.clientHeight - parseFloat(getComputedStyle(cell, '::before').height)])";
+        browser.until("the list", |browser| browser.run(tall).as_array().is_some_and(|cells| cells.len() > 3));
+        let cells = browser.run(tall);
+        for cell in cells.as_array().unwrap() {
+            assert!(cell[1].as_f64().is_some_and(|room| room >= -0.5), "{cell}");
+        }
+        browser.screenshot("account-phone");
+    }
+
+    #[test]
+    fn order_for_a_removed_node_shows_its_end() {
+        let (site, world) = site_with_owners();
+        let (node, other) = (Machine::managed(&site, 1), Machine::managed(&site, 2));
+        let browser = signed_in(&site, &world);
+        browser.go(&format!("/servers/{}", node.id()));
+        browser.open_tab("settings");
+        browser.click("[data-act='draft'][data-kind='remove-identity']");
+        wait_for_state(&browser, BOX, DraftState::Drafted);
+        // Keys for two nodes, one of which is removed before it receives the order.
+        browser.go("/keys");
+        browser.click("[data-act=open-dialog]");
+        browser.type_in("#account", "alice");
+        browser.type_in("#key-label", "laptop");
+        browser.type_in("#key-text", KEY);
+        browser.click(&format!("#choose input[value='{}']", node.id()));
+        browser.click("#keys-form button[type='submit']");
+        wait_for_state(&browser, BOX, DraftState::Drafted);
+        set_reload_marker(&browser);
+        assert_eq!(site.operator_call("DELETE", &PeopleCall::Remove.path_for(node.id()), "").status, 200);
+        let name = &node.node.hostname;
+        wait_for_state(&browser, BOX, DraftState::NobodyLeft);
+        assert!(element_text(&browser, "draft-state").contains(name.as_str()));
+        browser.screenshot("nobody-left");
+        assert_not_reloaded(&browser);
+        browser.click("#draft-link");
+        browser.wait_for_element(&format!("#main table a[href='/servers/{}']", node.id()));
+        browser.screenshot("order-nobody-left");
+        browser.click(&format!("main a[href='/servers/{}']", node.id()));
+        browser.wait_for_element("[data-live=removed]");
+        browser.wait_for_text(&format!("lucia-enrollment-worker confirm-removals {name}"));
+        assert!(browser.is_true(r"!/\dT\d\d:/.test(document.querySelector('main').innerText)"), "times are local");
+        crate::page_jobs::take_screenshots(&browser, "removed");
+        browser.go(&format!("/servers/{}", other.id()));
+        browser.wait_for_text("Last heartbeat");
+        assert_eq!(browser.errors(), Vec::<String>::new());
+    }
+
+    #[test]
+    fn open_page_follows_its_subject_through_changes() {
+        let (site, world) = site_with_owners();
+        let node = Machine::managed(&site, 1);
+        let (comes, goes) = (Machine::new(7), Machine::new(9));
+        let browser = signed_in(&site, &world);
+        let has =
+            |part: &str| browser.run(&format!("return document.querySelector('[data-live={part}]') !== null")) == true;
+        let open = |path: &str, part: &str| {
+            browser.go(path);
+            browser.wait_until_live();
+            assert!(has(part), "{path} has {part}");
+        };
+        // A node is removed, and an open draft about it goes with it.
+        open(&format!("/servers/{}", node.id()), "server");
+        browser.open_tab("settings");
+        browser.click("[data-act='draft'][data-kind='remove-identity']");
+        wait_for_state(&browser, BOX, DraftState::Drafted);
+        assert_eq!(site.operator_call("DELETE", &PeopleCall::Remove.path_for(node.id()), "").status, 200);
+        browser.wait_for_element("[data-live=removed]");
+        browser.wait_for_text(node.node.hostname.as_str());
+        assert!(has("removed") && !has("server") && !has("actions"), "nothing of the node is left");
+        browser.screenshot("removed-open");
+        // A machine that becomes a node is shown as one, with its name as the heading.
+        assert_eq!(comes.discover(&site).status, 200);
+        open(&format!("/devices/{}", comes.id()), "machine-state");
+        let comes = Machine::managed(&site, 7);
+        browser.until("the document of the node", |_| has("server"));
+        assert_eq!(browser.run("return document.querySelector('h1').textContent"), comes.node.hostname.as_str());
+        // A dismissed machine is shown as gone.
+        assert_eq!(goes.discover(&site).status, 200);
+        assert_eq!(site.operator_call("POST", &PeopleCall::Reject.path_for(goes.id()), "").status, 200);
+        open(&format!("/devices/{}", goes.id()), "machine-state");
+        assert_eq!(site.operator_call("POST", &PeopleCall::Dismiss.path_for(goes.id()), "").status, 200);
+        browser.until("the end of its document", |_| !has("machine-state"));
+    }
 }

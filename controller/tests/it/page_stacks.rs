@@ -18,7 +18,7 @@ use crate::page_jobs::{HOSTILE, take_screenshots};
 use crate::page_orders::beat_with_states;
 use crate::sign_in::{add_passkey, call_in_session, cookie, sign_in_with_passkey};
 use crate::site::Site;
-use crate::webdriver::{self, Browser};
+use crate::webdriver::Browser;
 
 /// Uploads these files as the stack `shop`, and signs their deploy.
 fn deploy(site: &Site, world: &OrderWorld, node: &Machine, files: &[(&str, &str)]) -> VerificationCode {
@@ -36,40 +36,6 @@ fn deploy(site: &Site, world: &OrderWorld, node: &Machine, files: &[(&str, &str)
     let signature = json!(world.alice.sign(&draft)).to_string();
     assert_eq!(site.operator_call("POST", &PeopleCall::Sign.path_for(&code), &signature).status, 200);
     code
-}
-
-#[test]
-fn stacks_page_shows_the_report_and_escapes_it() {
-    let (site, world) = site_with_owners();
-    let node = Machine::managed(&site, 7);
-    let code = deploy(&site, &world, &node, &[("compose.yaml", "services: {}\n")]);
-    let status = json!({
-        "name": "shop", "state": "unhealthy",
-        "failure": {"order": code, "isRolledBack": false, "message": "<img src=x>the-failure"},
-        "services": {"count": 1, "first": [{"name": "<img src=x>the-service", "state": "restarting"}]},
-        "mounts": [{"name": "<img src=x>the-share", "state": "unreachable"}],
-    });
-    let status: StackStatus = serde_json::from_str(&status.to_string()).unwrap();
-    let report = StatusReport { stacks: [status].into_iter().collect(), entries: Default::default(), problem: None };
-    beat_with_states(&site, &world, &node, Vec::new(), Some(&report));
-
-    add_passkey(&site, 71, &world.alice);
-    let page = call_in_session(&site, &cookie(&sign_in_with_passkey(&site, 71)), "GET", "/stacks", "").body;
-    let link = format!("/stacks/{code}");
-    for text in ["unhealthy", "the-failure", "the-service: restarting", "the-share: unreachable", link.as_str()] {
-        assert!(page.contains(text), "no {text} in {page}");
-    }
-    assert!(!page.contains("<img src=x"), "{page}");
-
-    if webdriver::is_available("stacks_page_shows_the_report_and_escapes_it") {
-        let browser = Browser::new(&site);
-        browser.set_session_cookie(&cookie(&sign_in_with_passkey(&site, 71)));
-        for (name, path) in [("stacks", "/stacks"), ("revision", &link), ("error", "/stacks/0123-4567-89ab")] {
-            browser.go(path);
-            browser.run("document.querySelectorAll('main details').forEach((file) => { file.open = true; })");
-            take_screenshots(&browser, name);
-        }
-    }
 }
 
 #[test]
@@ -91,4 +57,41 @@ fn revision_page_escapes_files_and_only_names_secrets() {
     }
     let for_viewer = get(72);
     assert_eq!((for_viewer.status, for_viewer.body.contains("window.hacked")), (403, false));
+}
+
+mod system {
+    use super::*;
+
+    #[test]
+    fn stacks_page_shows_the_report_and_escapes_it() {
+        let (site, world) = site_with_owners();
+        let node = Machine::managed(&site, 7);
+        let code = deploy(&site, &world, &node, &[("compose.yaml", "services: {}\n")]);
+        let status = json!({
+            "name": "shop", "state": "unhealthy",
+            "failure": {"order": code, "isRolledBack": false, "message": "<img src=x>the-failure"},
+            "services": {"count": 1, "first": [{"name": "<img src=x>the-service", "state": "restarting"}]},
+            "mounts": [{"name": "<img src=x>the-share", "state": "unreachable"}],
+        });
+        let status: StackStatus = serde_json::from_str(&status.to_string()).unwrap();
+        let report =
+            StatusReport { stacks: [status].into_iter().collect(), entries: Default::default(), problem: None };
+        beat_with_states(&site, &world, &node, Vec::new(), Some(&report));
+
+        add_passkey(&site, 71, &world.alice);
+        let page = call_in_session(&site, &cookie(&sign_in_with_passkey(&site, 71)), "GET", "/stacks", "").body;
+        let link = format!("/stacks/{code}");
+        for text in ["unhealthy", "the-failure", "the-service: restarting", "the-share: unreachable", link.as_str()] {
+            assert!(page.contains(text), "no {text} in {page}");
+        }
+        assert!(!page.contains("<img src=x"), "{page}");
+
+        let browser = Browser::new(&site);
+        browser.set_session_cookie(&cookie(&sign_in_with_passkey(&site, 71)));
+        for (name, path) in [("stacks", "/stacks"), ("revision", &link), ("error", "/stacks/0123-4567-89ab")] {
+            browser.go(path);
+            browser.run("document.querySelectorAll('main details').forEach((file) => { file.open = true; })");
+            take_screenshots(&browser, name);
+        }
+    }
 }

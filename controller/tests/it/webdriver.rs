@@ -9,20 +9,6 @@ use serde_json::{Value, json};
 
 use crate::site::{NAME, Scratch, Site};
 
-/// Whether there is a browser. If not, records `test` as skipped, which `make test` counts and CI treats as a failure.
-pub(crate) fn is_available(test: &str) -> bool {
-    let Err(missing) = lucia_browser::check_installed() else { return true };
-    skip(test, &missing.to_string());
-    false
-}
-
-/// Records that `test` is skipped, and why.
-pub(crate) fn skip(test: &str, why: &str) {
-    let notes = target_dir().join("test-skips");
-    std::fs::create_dir_all(&notes).unwrap();
-    std::fs::write(notes.join(test), format!("{test}: {why}\n")).unwrap();
-}
-
 /// The workspace's own build directory.
 pub(crate) fn target_dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../target")

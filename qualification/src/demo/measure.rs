@@ -14,7 +14,7 @@ use super::machine::{run_on, wait_for_heartbeat};
 use super::timeline::{Actor, Timeline};
 use super::{DemoError, Options, RunningDemo, start_fleet};
 use crate::node::Node;
-use crate::skip::workspace;
+use crate::workspace;
 
 /// Scrapes of the exporter that are measured.
 const SCRAPES: u64 = 8;

@@ -6,14 +6,14 @@ use std::path::PathBuf;
 use lucia_qualification::demo::page_possible;
 use lucia_qualification::node::{Node, NodeSpec, check_node_support, node_root};
 use lucia_qualification::preflight::check_site_support;
-use lucia_qualification::skip;
+use lucia_qualification::workspace;
 
 /// A directory under target/ that is removed when the test ends.
 pub(crate) struct Scratch(pub(crate) PathBuf);
 
 impl Scratch {
     pub(crate) fn new(test: &str) -> Self {
-        let path = skip::workspace().join(format!("target/node-tests/{}-{test}", std::process::id()));
+        let path = workspace().join(format!("target/node-tests/{}-{test}", std::process::id()));
         fs::create_dir_all(&path).unwrap();
         Self(path)
     }
@@ -36,27 +36,6 @@ impl Drop for Scratch {
     fn drop(&mut self) {
         let _ = fs::remove_dir_all(&self.0);
     }
-}
-
-/// Records a skip and returns true if nodes cannot run here.
-pub(crate) fn skipped(test: &str) -> bool {
-    let Err(missing) = check_node_support() else { return false };
-    skip::record(test, &missing.to_string()).unwrap();
-    true
-}
-
-/// Like [`skipped`], for tests that also need a directory server and an SSH client.
-pub(crate) fn site_skipped(test: &str) -> bool {
-    let Err(missing) = check_site_support() else { return false };
-    skip::record(test, &missing.to_string()).unwrap();
-    true
-}
-
-/// Like [`site_skipped`], for tests that also need a browser.
-pub(crate) fn page_skipped(test: &str) -> bool {
-    let Err(missing) = check_site_support().and_then(|()| page_possible()) else { return false };
-    skip::record(test, &missing.to_string()).unwrap();
-    true
 }
 
 /// A program of the workspace, which `cargo test --workspace` builds beside the helper.

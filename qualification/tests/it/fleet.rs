@@ -5,10 +5,10 @@ use std::time::Duration;
 use lucia_qualification::node::Node;
 use lucia_qualification::packages::{self, Suite};
 use lucia_qualification::quickstart::{Lab, Quickstart};
-use lucia_qualification::skip;
 use lucia_qualification::wait::wait_every;
 
 use crate::common::{Scratch, built_program};
+use crate::saved_fleet::boot_copy;
 
 /// Like `unwrap`, but a terminal's screen stays readable.
 #[track_caller]
@@ -46,29 +46,17 @@ pub(crate) fn shell_block(name: &str) -> String {
     format!("set -e\n{}", ok(lucia_qualification::guide::block_text(name)))
 }
 
-/// Runs `story` where machines can boot and install our packages, or records a skip.
+/// Runs `story` where machines can boot and install our packages.
 pub(crate) fn in_a_lab(test: &str, story: impl FnOnce(&Lab)) {
     let helper = built_program("lucia-qualification");
     let programs = helper.parent().unwrap();
-    if let Err(missing) = packages::check_prerequisites(programs) {
-        return skip::record(test, &missing.to_string()).unwrap();
-    }
     let scratch = Scratch::new(test);
     story(&ok(Lab::new(&helper, &scratch.0, &ok(packages::repository(programs)))));
 }
 
-/// Types the README's commands, then runs `story`.
+/// Runs `story` in a fleet that the README's commands have made.
 pub(crate) fn after_the_readme(test: &str, suite: Suite, servers: u8, story: impl FnOnce(&Lab, &mut Quickstart)) {
-    in_a_lab(test, |lab| {
-        let mut fleet = ok(Quickstart::run(lab, suite, servers, None));
-        assert!(fleet.figures.lines <= 12);
-        assert_eq!(sh(&fleet.site, "luciactl nodes").matches("Online").count(), usize::from(servers));
-        for node in fleet.servers.values().chain([&fleet.site]) {
-            sh(node, "systemctl is-system-running || ! systemctl --failed");
-        }
-        make_owner_keys_cheap_to_unlock(&fleet);
-        story(lab, &mut fleet);
-    });
+    in_a_lab(test, |lab| story(lab, &mut boot_copy(lab, suite, servers)));
 }
 
 /// Stories unlock the key hundreds of times. It keeps its format and its passphrase, at a lower scrypt cost.

@@ -9,8 +9,8 @@ use std::process::{Child, ExitStatus, Stdio};
 use std::time::Duration;
 
 use lucia_qualification::program::Program;
-use lucia_qualification::skip::workspace;
 use lucia_qualification::wait::wait_for;
+use lucia_qualification::workspace;
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
 

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 
 use lucia_qualification::node::Node;
 use lucia_qualification::program::Program;
-use lucia_qualification::skip::workspace;
+use lucia_qualification::workspace;
 
-use crate::common::{Scratch, skipped, stdout_of};
+use crate::common::{Scratch, stdout_of};
 
 fn unit_path(name: &str) -> PathBuf {
     workspace().join("systemd").join(name)
@@ -24,39 +24,6 @@ fn exposure_is_at_most(limit: u32, name: &str) {
         .output()
         .unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
-}
-
-#[test]
-fn the_agent_is_exposed_by_at_most_2_5() {
-    exposure_is_at_most(25, "lucia-node-agent.service");
-    exposure_is_at_most(25, "lucia-agent-watch.service");
-}
-
-#[test]
-fn the_controller_is_exposed_by_at_most_1_5() {
-    exposure_is_at_most(15, "lucia-controller.service");
-}
-
-#[test]
-fn the_worker_is_exposed_by_at_most_1_5() {
-    exposure_is_at_most(15, "lucia-enrollment-worker.service");
-    exposure_is_at_most(15, USER_UNIT);
-}
-
-#[test]
-fn the_connector_is_exposed_by_at_most_1_5() {
-    exposure_is_at_most(15, "lucia-connector.service");
-    exposure_is_at_most(15, "lucia-relay.service");
-}
-
-#[test]
-fn first_contact_is_exposed_by_at_most_2_5() {
-    exposure_is_at_most(25, "lucia-node-contact.service");
-}
-
-#[test]
-fn the_provisioning_helper_is_exposed_by_at_most_2_5() {
-    exposure_is_at_most(25, "lucia-provisioning-helper@.service");
 }
 
 /// Every hardening line is explained, so a reader of the unit can see what breaks without it.
@@ -224,38 +191,6 @@ fn install_units(root: &Path) {
     }
 }
 
-#[test]
-fn the_sandboxes_hold_and_leave_room_to_work() {
-    if skipped("the_sandboxes_hold_and_leave_room_to_work") {
-        return;
-    }
-    let scratch = Scratch::new("units");
-    let spec = scratch.spec("units");
-    install_units(&spec.upper.join("root"));
-    // What the controller would have written before.
-    let before = "d /var/lib/lucia 0755 root root -\nd /var/lib/lucia/agent 0700 root root -\nf /var/lib/lucia/agent/installed.json 0600 root root - {}\n\
-                  f /var/lib/lucia/controller/onboarding/state.json 0640 lucia-controller lucia-enrollment - {}\n\
-                  f /var/lib/lucia/controller/nodes/enrollment-requests/some.json 0640 lucia-controller lucia-enrollment - {}\n";
-    fs::write(spec.upper.join("root/usr/lib/tmpfiles.d/lucia-probe.conf"), before).unwrap();
-    for boot in ["first", "second"] {
-        let node = Node::boot(spec.clone()).unwrap();
-        let log = stdout_of(&node, &["journalctl", "--no-pager", "-b", "-g", "lucia|tmpfiles|sysusers|does not hold"]);
-        for (name, _, _) in UNITS {
-            assert_eq!(stdout_of(&node, &["systemctl", "is-active", name]), "active", "{boot} boot, {name}: {log}");
-        }
-        assert_eq!(stdout_of(&node, &["systemctl", "is-system-running"]), "running", "{boot} boot: {log}");
-        let refused = log.lines().any(|line| line.contains("tmpfiles[") && line.contains("lucia"));
-        assert!(!refused, "{boot} boot, systemd-tmpfiles has something to say: {log}");
-        assert_ownership(&node);
-        assert_units_verify(&node);
-        // An older installation, in which the controller owned the parents of other users' directories. The next boot
-        // migrates it.
-        let older = "chown lucia-controller /var/lib/lucia/controller /var/lib/lucia/controller/nodes";
-        assert!(node.exec(&["sh", "-c", older]).unwrap().status.success());
-        node.stop().unwrap();
-    }
-}
-
 /// Checks each directory's owner, and that new files belong to the exchange group.
 #[track_caller]
 fn assert_ownership(node: &Node) {
@@ -289,38 +224,6 @@ fn assert_units_verify(node: &Node) {
     assert!(output.status.success() && !printed.contains("lucia"), "{printed}");
 }
 
-/// The access that systemd/README.md grants to a worker with a directory or an external CA, which the plain unit
-/// denies.
-#[test]
-fn worker_reaches_its_directory_only_with_the_drop_in() {
-    if skipped("worker_reaches_its_directory_only_with_the_drop_in") {
-        return;
-    }
-    let scratch = Scratch::new("unit-network");
-    let spec = scratch.spec("unit-network");
-    let root = spec.upper.join("root");
-    install_units(&root);
-    let readme = fs::read_to_string(workspace().join("systemd/README.md")).unwrap();
-    let drop_in = readme.split("whose directory is LDAP:").nth(1).unwrap().split("```").nth(1).unwrap();
-    let drop_in = drop_in.trim_start_matches("ini\n").replace("192.0.2.10 192.0.2.11", "127.0.0.1");
-    assert!(drop_in.contains("IPAddressAllow=127.0.0.1\n"), "{drop_in}");
-    let node = Node::boot(spec).unwrap();
-    let worker = "lucia-enrollment-worker.service";
-    let restart = |holds: &str| {
-        fs::write(node.root().join("etc/lucia/lucia-enrollment-worker.probe"), holds).unwrap();
-        node.exec(&["systemctl", "restart", worker]).unwrap();
-        let log = stdout_of(&node, &["journalctl", "--no-pager", "-n", "5", "-o", "cat", "-u", worker]);
-        assert_eq!(stdout_of(&node, &["systemctl", "is-active", worker]), "active", "{holds}: {log}");
-    };
-    restart("alone 127.0.0.1:22");
-    let drop_ins = node.root().join("etc/systemd/system/lucia-enrollment-worker.service.d");
-    fs::create_dir_all(&drop_ins).unwrap();
-    fs::write(drop_ins.join("override.conf"), drop_in).unwrap();
-    node.exec(&["systemctl", "daemon-reload"]).unwrap();
-    restart("connect 127.0.0.1:22\nhidden /var/lib/lucia/controller/tls\nrefused /etc/lucia\nnoexec /usr/bin/true");
-    node.stop().unwrap();
-}
-
 /// Creates a user with the directories from `make install`, whose systemd runs without a login. pam_systemd would
 /// normally set the runtime directory, but this node lacks it.
 const CREATE_USER: &str = "useradd --create-home op && cd /home/op && install -d -o op -g op .config .config/lucia .local .local/state \
@@ -332,37 +235,134 @@ const CREATE_USER: &str = "useradd --create-home op && cd /home/op && install -d
 
 const AS_A_USER: &str = "runuser -u op -- env XDG_RUNTIME_DIR=/run/user/$(id -u op)";
 
-#[test]
-fn user_unit_sees_only_the_workers_home_files() {
-    if skipped("user_unit_sees_only_the_workers_home_files") {
-        return;
+mod system {
+    use super::*;
+
+    #[test]
+    fn the_agent_is_exposed_by_at_most_2_5() {
+        exposure_is_at_most(25, "lucia-node-agent.service");
+        exposure_is_at_most(25, "lucia-agent-watch.service");
     }
-    let scratch = Scratch::new("user-unit");
-    let spec = scratch.spec("user-unit");
-    let root = spec.upper.join("root");
-    install_file(&root, "usr/lib/systemd/user/lucia-enrollment-worker.service", &unit_path(USER_UNIT), 0o644);
-    install_file(&root, "usr/bin/lucia-enrollment-worker", Path::new(env!("CARGO_BIN_EXE_sandbox-probe")), 0o755);
-    let state = "/home/op/.local/state/lucia";
-    let holds = format!(
-        "write {state}/worker\nwrite {state}/controller/nodes/enrollment-responses\n\
+
+    #[test]
+    fn the_controller_is_exposed_by_at_most_1_5() {
+        exposure_is_at_most(15, "lucia-controller.service");
+    }
+
+    #[test]
+    fn the_worker_is_exposed_by_at_most_1_5() {
+        exposure_is_at_most(15, "lucia-enrollment-worker.service");
+        exposure_is_at_most(15, USER_UNIT);
+    }
+
+    #[test]
+    fn the_connector_is_exposed_by_at_most_1_5() {
+        exposure_is_at_most(15, "lucia-connector.service");
+        exposure_is_at_most(15, "lucia-relay.service");
+    }
+
+    #[test]
+    fn first_contact_is_exposed_by_at_most_2_5() {
+        exposure_is_at_most(25, "lucia-node-contact.service");
+    }
+
+    #[test]
+    fn the_provisioning_helper_is_exposed_by_at_most_2_5() {
+        exposure_is_at_most(25, "lucia-provisioning-helper@.service");
+    }
+
+    #[test]
+    fn the_sandboxes_hold_and_leave_room_to_work() {
+        let scratch = Scratch::new("units");
+        let spec = scratch.spec("units");
+        install_units(&spec.upper.join("root"));
+        // What the controller would have written before.
+        let before = "d /var/lib/lucia 0755 root root -\nd /var/lib/lucia/agent 0700 root root -\nf /var/lib/lucia/agent/installed.json 0600 root root - {}\n\
+                  f /var/lib/lucia/controller/onboarding/state.json 0640 lucia-controller lucia-enrollment - {}\n\
+                  f /var/lib/lucia/controller/nodes/enrollment-requests/some.json 0640 lucia-controller lucia-enrollment - {}\n";
+        fs::write(spec.upper.join("root/usr/lib/tmpfiles.d/lucia-probe.conf"), before).unwrap();
+        for boot in ["first", "second"] {
+            let node = Node::boot(spec.clone()).unwrap();
+            let log =
+                stdout_of(&node, &["journalctl", "--no-pager", "-b", "-g", "lucia|tmpfiles|sysusers|does not hold"]);
+            for (name, _, _) in UNITS {
+                assert_eq!(stdout_of(&node, &["systemctl", "is-active", name]), "active", "{boot} boot, {name}: {log}");
+            }
+            assert_eq!(stdout_of(&node, &["systemctl", "is-system-running"]), "running", "{boot} boot: {log}");
+            let refused = log.lines().any(|line| line.contains("tmpfiles[") && line.contains("lucia"));
+            assert!(!refused, "{boot} boot, systemd-tmpfiles has something to say: {log}");
+            assert_ownership(&node);
+            assert_units_verify(&node);
+            // An older installation, in which the controller owned the parents of other users' directories. The next boot
+            // migrates it.
+            let older = "chown lucia-controller /var/lib/lucia/controller /var/lib/lucia/controller/nodes";
+            assert!(node.exec(&["sh", "-c", older]).unwrap().status.success());
+            node.stop().unwrap();
+        }
+    }
+
+    /// The access that systemd/README.md grants to a worker with a directory or an external CA, which the plain unit
+    /// denies.
+    #[test]
+    fn worker_reaches_its_directory_only_with_the_drop_in() {
+        let scratch = Scratch::new("unit-network");
+        let spec = scratch.spec("unit-network");
+        let root = spec.upper.join("root");
+        install_units(&root);
+        let readme = fs::read_to_string(workspace().join("systemd/README.md")).unwrap();
+        let drop_in = readme.split("whose directory is LDAP:").nth(1).unwrap().split("```").nth(1).unwrap();
+        let drop_in = drop_in.trim_start_matches("ini\n").replace("192.0.2.10 192.0.2.11", "127.0.0.1");
+        assert!(drop_in.contains("IPAddressAllow=127.0.0.1\n"), "{drop_in}");
+        let node = Node::boot(spec).unwrap();
+        let worker = "lucia-enrollment-worker.service";
+        let restart = |holds: &str| {
+            fs::write(node.root().join("etc/lucia/lucia-enrollment-worker.probe"), holds).unwrap();
+            node.exec(&["systemctl", "restart", worker]).unwrap();
+            let log = stdout_of(&node, &["journalctl", "--no-pager", "-n", "5", "-o", "cat", "-u", worker]);
+            assert_eq!(stdout_of(&node, &["systemctl", "is-active", worker]), "active", "{holds}: {log}");
+        };
+        restart("alone 127.0.0.1:22");
+        let drop_ins = node.root().join("etc/systemd/system/lucia-enrollment-worker.service.d");
+        fs::create_dir_all(&drop_ins).unwrap();
+        fs::write(drop_ins.join("override.conf"), drop_in).unwrap();
+        node.exec(&["systemctl", "daemon-reload"]).unwrap();
+        restart("connect 127.0.0.1:22\nhidden /var/lib/lucia/controller/tls\nrefused /etc/lucia\nnoexec /usr/bin/true");
+        node.stop().unwrap();
+    }
+
+    #[test]
+    fn user_unit_sees_only_the_workers_home_files() {
+        let scratch = Scratch::new("user-unit");
+        let spec = scratch.spec("user-unit");
+        let root = spec.upper.join("root");
+        install_file(&root, "usr/lib/systemd/user/lucia-enrollment-worker.service", &unit_path(USER_UNIT), 0o644);
+        install_file(&root, "usr/bin/lucia-enrollment-worker", Path::new(env!("CARGO_BIN_EXE_sandbox-probe")), 0o755);
+        let state = "/home/op/.local/state/lucia";
+        let holds = format!(
+            "write {state}/worker\nwrite {state}/controller/nodes/enrollment-responses\n\
          write {state}/controller/nodes/owner-responses\nmapped {state}/controller/nodes\n\
          read /home/op/.config/lucia/worker.toml\nrefused /home/op/.config/lucia\nrefused {state}\n\
          hidden /home/op/.ssh\nrefused /home/op\n\
          refused /etc\nrefused /usr/lib\nwrite /tmp\nnoexec /usr/bin/true"
-    );
-    fs::create_dir_all(root.join("etc/lucia")).unwrap();
-    fs::write(root.join("etc/lucia/lucia-enrollment-worker.probe"), holds).unwrap();
-    let drop_in = root.join("etc/systemd/system/user@.service.d");
-    fs::create_dir_all(&drop_in).unwrap();
-    fs::write(drop_in.join("test.conf"), "[Service]\nEnvironment=XDG_RUNTIME_DIR=/run/user/%i\n").unwrap();
-    let node = Node::boot(spec).unwrap();
-    let shell = |line: &str| node.exec(&["sh", "-c", line]).unwrap();
-    let made = shell(CREATE_USER);
-    assert!(made.status.success(), "{made:?}");
-    let started = shell(&format!("{AS_A_USER} systemctl --user enable --now lucia-enrollment-worker"));
-    assert!(started.status.success(), "{}", stdout_of(&node, &["journalctl", "--no-pager", "-n", "40", "-o", "cat"]));
-    let verified =
-        shell(&format!("{AS_A_USER} systemd-analyze --user verify --man=no lucia-enrollment-worker.service"));
-    assert!(verified.status.success() && verified.stderr.is_empty(), "{verified:?}");
-    node.stop().unwrap();
+        );
+        fs::create_dir_all(root.join("etc/lucia")).unwrap();
+        fs::write(root.join("etc/lucia/lucia-enrollment-worker.probe"), holds).unwrap();
+        let drop_in = root.join("etc/systemd/system/user@.service.d");
+        fs::create_dir_all(&drop_in).unwrap();
+        fs::write(drop_in.join("test.conf"), "[Service]\nEnvironment=XDG_RUNTIME_DIR=/run/user/%i\n").unwrap();
+        let node = Node::boot(spec).unwrap();
+        let shell = |line: &str| node.exec(&["sh", "-c", line]).unwrap();
+        let made = shell(CREATE_USER);
+        assert!(made.status.success(), "{made:?}");
+        let started = shell(&format!("{AS_A_USER} systemctl --user enable --now lucia-enrollment-worker"));
+        assert!(
+            started.status.success(),
+            "{}",
+            stdout_of(&node, &["journalctl", "--no-pager", "-n", "40", "-o", "cat"])
+        );
+        let verified =
+            shell(&format!("{AS_A_USER} systemd-analyze --user verify --man=no lucia-enrollment-worker.service"));
+        assert!(verified.status.success() && verified.stderr.is_empty(), "{verified:?}");
+        node.stop().unwrap();
+    }
 }

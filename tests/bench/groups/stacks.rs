@@ -51,10 +51,8 @@ pub(crate) fn measure(bin: &Path, size: Size, figures: &mut Figures) -> Result<(
         return Ok(());
     };
     let server = fleet.servers.get("web-1").ok_or("no server")?;
-    if !(docker::install_compose(server)? && docker::install(server)?) {
-        figures.skip("stacks on a node", "Docker or Compose is missing; run `make setup`");
-        return Ok(());
-    }
+    docker::install_compose(server)?;
+    docker::install(server)?;
     server.shell(docker::IMPORT_IMAGE)?;
     if size == Size::Tiny {
         server.shell(SHORTEN_DELAYS)?;

@@ -15,7 +15,7 @@ use lucia_proto::base::bytes::Base64;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::orders::{Interpreter, Script};
 
-use super::{create_api_token, has_postgres};
+use super::create_api_token;
 use crate::orders::{alice, node_with_owners};
 use crate::registration::announcement;
 use crate::world::{Machine, SEEDS, World, requester};
@@ -160,9 +160,11 @@ async fn every_table_survives_each_crash_in_sqlite() {
     walk_tables(false).await;
 }
 
-#[tokio::test(start_paused = true)]
-async fn every_table_survives_each_crash_in_postgres() {
-    if has_postgres("database-crashes") {
+mod system {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn every_table_survives_each_crash_in_postgres() {
         walk_tables(true).await;
     }
 }

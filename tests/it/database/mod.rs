@@ -1,22 +1,16 @@
 //! The controller's database: crashes in each table, a replica that lacks commits, and rows that cannot be moved.
 
 mod crashes;
-mod lost_commits;
-mod moves;
+
+mod system {
+    mod lost_commits;
+    mod moves;
+}
 
 use lucia_people::token::{CreatedToken, Days, TokenForm, TokenScope, TokenScopes};
 use lucia_proto::test_support::TestOwner;
 
 use crate::world::{World, requester};
-
-/// Records a skip unless PostgreSQL is installed.
-fn has_postgres(test: &str) -> bool {
-    let is_installed = lucia_tests::postgres::installed_programs().is_some();
-    if !is_installed {
-        crate::second::skip(test, "PostgreSQL is not installed");
-    }
-    is_installed
-}
 
 fn create_api_token(world: &World, name: &str, owner: &TestOwner) -> Option<CreatedToken> {
     let scopes = TokenScopes::try_from(vec![TokenScope::Nodes]).unwrap();

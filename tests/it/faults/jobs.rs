@@ -42,16 +42,6 @@ async fn crash_at_any_step_neither_loses_nor_repeats_job() {
     walk_a_job(World::new(1)).await;
 }
 
-#[tokio::test(start_paused = true)]
-async fn postgres_neither_loses_nor_repeats_a_job() {
-    if lucia_tests::postgres::installed_programs().is_none() {
-        return crate::skip("faults-postgres", "PostgreSQL is not installed");
-    }
-    let world = World::new(1);
-    world.move_to_other_database().await;
-    walk_a_job(world).await;
-}
-
 async fn walk_a_job(world: World) {
     let owners = [TestOwner::new("alice", 41)];
     world.disable_network_faults();
@@ -96,4 +86,15 @@ async fn walk_a_job(world: World) {
     let registered: BTreeSet<_> = FILES.iter().flat_map(points).collect();
     writeln!(std::io::stderr(), "crash points of jobs: {} registered, {} hit", registered.len(), hit.len()).unwrap();
     assert!(survived && hit == registered, "{:#?}", hit.symmetric_difference(&registered).collect::<Vec<_>>());
+}
+
+mod system {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn postgres_neither_loses_nor_repeats_a_job() {
+        let world = World::new(1);
+        world.move_to_other_database().await;
+        walk_a_job(world).await;
+    }
 }

@@ -21,7 +21,6 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::real_programs::{join_node, programs_dir};
-use crate::skip;
 
 /// No agent call may take longer, whatever the link does. The agent's own timeout is 15 s.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -169,7 +168,7 @@ async fn check_black_hole_during_handshake(site: &Site, node: &SimNode, number: 
 
 #[tokio::test]
 async fn agent_survives_latency_and_black_hole() {
-    let Some(bin) = programs_dir() else { return skip("faults-line", "no built programs beside this test") };
+    let bin = programs_dir();
     let site = Site::create(&bin, "faults-line", 16, "journal").unwrap();
     let (_worker, _controller) = site.up().await.unwrap();
     site.ctl(&["window", "open", "--minutes", "30"]).unwrap();

@@ -17,7 +17,6 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::real_programs::{is_up, join_node, programs_dir};
-use crate::skip;
 
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -30,12 +29,10 @@ struct Fixture {
 }
 
 impl Fixture {
-    async fn start(name: &str, allowed_network: &str) -> Option<Self> {
+    async fn start(name: &str, allowed_network: &str) -> Self {
         let (_, open_files) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
-        let Some(bin) = programs_dir().filter(|_| open_files >= 4096) else {
-            skip(name, "no built programs beside this test, or fewer than 4096 open files");
-            return None;
-        };
+        let bin = programs_dir();
+        assert!(open_files >= 4096, "this needs 4096 open files; raise the limit with ulimit -Hn");
         setrlimit(Resource::RLIMIT_NOFILE, open_files, open_files).unwrap();
         let site = Site::create(&bin, name, 128, "journal").unwrap();
         for file in ["controller.toml", "worker.toml"] {
@@ -46,7 +43,7 @@ impl Fixture {
         }
         let (worker, controller) = site.up().await.unwrap();
         let target = Dialer::new(site.address, CONTROLLER_NAME, &site.root_pem().unwrap()).unwrap();
-        Some(Self { controller, _worker: worker, target, site })
+        Self { controller, _worker: worker, target, site }
     }
 
     fn dialer(&self, source: [u8; 4]) -> Dialer {
@@ -118,8 +115,8 @@ async fn hold_connections(dialers: impl Iterator<Item = Dialer>, pause: Duration
 }
 
 /// Returns the controller's log since its restart.
-async fn owner_and_machine_get_past_strangers(name: &str, allowed_network: &str) -> Option<String> {
-    let mut fixture = Fixture::start(name, allowed_network).await?;
+async fn owner_and_machine_get_past_strangers(name: &str, allowed_network: &str) -> String {
+    let mut fixture = Fixture::start(name, allowed_network).await;
     fixture.add_owner().await;
     for is_after_restart in [false, true] {
         if is_after_restart {
@@ -135,7 +132,7 @@ async fn owner_and_machine_get_past_strangers(name: &str, allowed_network: &str)
         let number = 1 + u8::from(is_after_restart);
         fixture.join([127, 0, 0, 10 + number], number.into()).await;
     }
-    Some(fixture.controller.output())
+    fixture.controller.output()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -145,13 +142,13 @@ async fn strangers_in_allowed_networks_lock_no_one_out() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn strangers_in_other_networks_are_dropped_and_logged() {
-    let Some(log) = owner_and_machine_get_past_strangers("lockout-foreign", "127.0.0.0/24").await else { return };
+    let log = owner_and_machine_get_past_strangers("lockout-foreign", "127.0.0.0/24").await;
     assert!(log.contains("127.10.0.1 is not in allowed-networks"), "{log}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn luciactl_names_allowed_networks_when_it_is_dropped() {
-    let Some(mut fixture) = Fixture::start("lockout-hint", "127.0.0.0/24").await else { return };
+    let mut fixture = Fixture::start("lockout-hint", "127.0.0.0/24").await;
     fixture.add_owner().await;
     fixture.controller.terminate();
     let settings = fixture.site.file("controller.toml");
@@ -165,7 +162,7 @@ async fn luciactl_names_allowed_networks_when_it_is_dropped() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn owners_address_is_known_after_a_restart() {
-    let Some(mut fixture) = Fixture::start("lockout-restart", "127.0.0.0/8").await else { return };
+    let mut fixture = Fixture::start("lockout-restart", "127.0.0.0/8").await;
     fixture.add_owner().await;
     let state = fixture.site.dir.path().join("controller");
     retry(|| Ok(lucia_tests::database::rows(&state, "addresses")?.pop_first().ok_or("no address is stored")?)).await;
@@ -184,7 +181,7 @@ async fn owners_address_is_known_after_a_restart() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn local_users_connections_do_not_cut_off_the_agent() {
-    let Some(fixture) = Fixture::start("lockout-local", "127.0.0.0/8").await else { return };
+    let fixture = Fixture::start("lockout-local", "127.0.0.0/8").await;
     let mut node = fixture.join([127, 1, 0, 1], 1).await;
     let _user = hold_connections(vec![fixture.dialer([127, 1, 0, 1]); 64].into_iter(), Duration::ZERO).await;
     sleep(15 * PAUSE).await;
@@ -200,7 +197,7 @@ fn request_head(path: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stolen_node_cannot_take_the_body_budget() {
-    let Some(fixture) = Fixture::start("lockout-budget", "127.0.0.0/8").await else { return };
+    let fixture = Fixture::start("lockout-budget", "127.0.0.0/8").await;
     let mut stolen = fixture.join([127, 2, 0, 1], 1).await;
     let mut honest = fixture.join([127, 1, 0, 1], 2).await;
     for host in 2..=4 {

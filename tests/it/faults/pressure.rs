@@ -13,7 +13,6 @@ use lucia_tests::sim::Dialer;
 use tokio::io::AsyncWriteExt as _;
 
 use crate::real_programs::{is_up, programs_dir};
-use crate::skip;
 use crate::world::{Machine, SEEDS, Tamper, World};
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -23,9 +22,7 @@ const HOUR: Duration = Duration::from_secs(3600);
 #[tokio::test]
 async fn controller_survives_descriptor_exhaustion() {
     let limiter = PathBuf::from("/usr/bin/prlimit");
-    let (Some(bin), true) = (programs_dir(), limiter.is_file()) else {
-        return skip("faults-descriptors", "no built programs beside this test, or no prlimit");
-    };
+    let bin = programs_dir();
     let site = Site::create(&bin, "faults-fd", 16, "journal").unwrap();
     let (controller, worker) = site.up().await.unwrap();
     drop(controller);
@@ -60,9 +57,7 @@ async fn controller_survives_descriptor_exhaustion() {
 #[tokio::test]
 async fn controller_out_of_memory_keeps_its_state() {
     let limiter = PathBuf::from("/usr/bin/prlimit");
-    let (Some(bin), true) = (programs_dir(), limiter.is_file()) else {
-        return skip("faults-memory", "no built programs beside this test, or no prlimit");
-    };
+    let bin = programs_dir();
     let site = Site::create(&bin, "faults-memory", 16, "journal").unwrap();
     let (worker, controller) = site.up().await.unwrap();
     drop((worker, controller));

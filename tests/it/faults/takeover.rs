@@ -8,7 +8,6 @@ use lucia_tests::sim::Dialer;
 use nix::sys::signal::Signal;
 
 use crate::real_programs::{is_up, join_node, programs_dir, snapshot};
-use crate::skip;
 
 /// The bytes of SQLite's WAL index that even a reader changes (sqlite.org/walformat.html).
 const READ_MARKS: std::ops::Range<usize> = 100..120;
@@ -33,7 +32,7 @@ pub(crate) fn suspend(program: &Running) {
 /// continues with all the state.
 #[tokio::test]
 async fn resumed_controller_writes_nothing_after_takeover() {
-    let Some(bin) = programs_dir() else { return skip("faults-takeover", "no built programs beside this test") };
+    let bin = programs_dir();
     let site = Site::create(&bin, "faults-takeover", 16, "journal").unwrap();
     let (mut worker, mut first) = site.up().await.unwrap();
     site.ctl(&["window", "open", "--minutes", "30"]).unwrap();

@@ -421,37 +421,40 @@ async fn lifecycle_survives_each_single_crash() {
     }
 }
 
-/// The same life cycle in PostgreSQL, between a move there and a move back.
-#[tokio::test(start_paused = true)]
-async fn postgres_and_moves_survive_every_crash_point() {
-    if lucia_tests::postgres::installed_programs().is_none() {
-        return crate::skip("faults-postgres", "PostgreSQL is not installed");
-    }
-    let (world, walked) = (blank_world(1).await, VisitedPoints::default());
-    exercise_first_start(&world).await;
-    let mut first = Machine::new(&world, 7);
-    first.join().await;
-    first.kill();
-    let _plan = arm_crashes(&world, CrashAt::Everywhere, &walked);
-    let move_and_compare = async || {
-        world.kill_controller().await;
-        let state = || ["machines", "tasks", "node_records", "audit"].map(|table| world.rows(table));
-        let before = state();
-        world.move_to_other_database().await;
-        assert!(state() == before && !before[0].is_empty());
-    };
-    move_and_compare().await;
-    exercise_node_lifecycle(&world).await;
-    // The way back has the same points.
-    let in_postgres = std::mem::take(&mut *walked.lock().unwrap());
-    move_and_compare().await;
-    first.run_until(6 * HOUR, |first| first.status().doing == AgentPhase::Heartbeating).await;
+mod system {
+    use super::*;
 
-    let is_of_database = |point: &String| point.contains(" database/") || point.starts_with("controller/");
-    let moves: BTreeSet<_> = points::named_points().into_iter().filter(|name| points::needs_postgres(name)).collect();
-    let expected = points::registered_points().into_iter().filter(is_of_database).chain(moves.clone());
-    let only_in_sqlite = ["controller/database-filled", "controller/endpoint-answered"];
-    let missed: Vec<_> =
-        expected.filter(|point| !in_postgres.contains(point) && !only_in_sqlite.contains(&point.as_str())).collect();
-    assert!(missed.is_empty() && moves.is_subset(&walked.lock().unwrap()), "{missed:#?}");
+    /// The same life cycle in PostgreSQL, between a move there and a move back.
+    #[tokio::test(start_paused = true)]
+    async fn postgres_and_moves_survive_every_crash_point() {
+        let (world, walked) = (blank_world(1).await, VisitedPoints::default());
+        exercise_first_start(&world).await;
+        let mut first = Machine::new(&world, 7);
+        first.join().await;
+        first.kill();
+        let _plan = arm_crashes(&world, CrashAt::Everywhere, &walked);
+        let move_and_compare = async || {
+            world.kill_controller().await;
+            let state = || ["machines", "tasks", "node_records", "audit"].map(|table| world.rows(table));
+            let before = state();
+            world.move_to_other_database().await;
+            assert!(state() == before && !before[0].is_empty());
+        };
+        move_and_compare().await;
+        exercise_node_lifecycle(&world).await;
+        // The way back has the same points.
+        let in_postgres = std::mem::take(&mut *walked.lock().unwrap());
+        move_and_compare().await;
+        first.run_until(6 * HOUR, |first| first.status().doing == AgentPhase::Heartbeating).await;
+
+        let is_of_database = |point: &String| point.contains(" database/") || point.starts_with("controller/");
+        let moves: BTreeSet<_> =
+            points::named_points().into_iter().filter(|name| points::needs_postgres(name)).collect();
+        let expected = points::registered_points().into_iter().filter(is_of_database).chain(moves.clone());
+        let only_in_sqlite = ["controller/database-filled", "controller/endpoint-answered"];
+        let missed: Vec<_> = expected
+            .filter(|point| !in_postgres.contains(point) && !only_in_sqlite.contains(&point.as_str()))
+            .collect();
+        assert!(missed.is_empty() && moves.is_subset(&walked.lock().unwrap()), "{missed:#?}");
+    }
 }

@@ -45,70 +45,6 @@ fn key_files() -> Scratch {
 }
 
 #[test]
-fn tokens_from_choria_verify_with_each_form_of_key() {
-    let Some(peer) = Peer::find("choria-tokens") else { return };
-    let dir = key_files();
-    let read = |name: &str| fs::read_to_string(dir.path().join(name)).unwrap();
-    for (private, public) in [("issuer.seed", "issuer.pub"), ("rsa.key", "rsa.pub"), ("rsa.key", "rsa.crt")] {
-        let text = peer.run(&["provisioning", dir.path().join(private).to_str().unwrap(), "1h"]).unwrap();
-        let (token, key) =
-            (ProvisioningToken::parse(&text).unwrap(), IssuerKey::from_file_text(&(read(public) + "\n")).unwrap());
-        assert!(token.is_signed_by(&key) && token.is_valid_at(now()), "{public}");
-        let (start, end, second) = (token.not_before.unwrap(), token.expires_at.unwrap(), Duration::from_secs(1));
-        let times = [start.minus(61 * second), start.minus(60 * second), end.plus(59 * second), end.plus(60 * second)];
-        assert_eq!(times.map(|at| token.is_valid_at(at)), [false, true, true, false]);
-        assert_eq!(key.to_string().parse(), Ok(key));
-    }
-    let rsa = IssuerKey::from_file_text(&read("rsa.pub")).unwrap();
-    for bits in ["384", "512"] {
-        sh(dir.path(), &format!("printf text | openssl dgst -sha{bits} -sign rsa.key -out signature"));
-        assert!(rsa.has_signed(&format!("RS{bits}"), b"text", &fs::read(dir.path().join("signature")).unwrap()));
-    }
-    let short = sh(dir.path(), "openssl genrsa 2040 | openssl pkey -pubout");
-    let (p256, one) = (key(1).public().to_pem(), format!("01{}", "00".repeat(31)));
-    for text in [&short, &p256, &read("rsa.key"), &"ab".repeat(31), &"ab".repeat(33), &"00".repeat(32), &one, ""] {
-        assert!(IssuerKey::from_file_text(text).is_err(), "{text}");
-    }
-}
-
-#[test]
-fn choria_accepts_our_server_jwt_and_no_broken_chain() {
-    let Some(peer) = Peer::find("choria-server-jwt") else { return };
-    let dir = key_files();
-    let verify = |key: &str, jwt: &str| {
-        let claims = peer.run(&["verify", dir.path().join(key).to_str().unwrap(), jwt]);
-        claims.map(|claims| serde_json::from_str::<Value>(&claims).unwrap())
-    };
-    let helper = json!({"server_claims": {"permissions": {"streams": true}, "pub_subjects": ["a.b"]}});
-    let chain = peer.run(&["chain", ISSUER_SEED, SIGNING_SEED, "48h", "true"]).unwrap();
-    let rsa = fs::read_to_string(dir.path().join("rsa.key")).unwrap();
-    let [direct, by_rsa, chained] = [signer(ISSUER_SEED, None), signer(&rsa, None), signer(SIGNING_SEED, Some(&chain))]
-        .map(|signer| issue(&signer, &helper, DEFAULT_VALIDITY, now()));
-    for (key, jwt) in [("issuer.pub", &direct), ("rsa.pub", &by_rsa), ("issuer.pub", &chained)] {
-        assert_eq!(verify(key, jwt), Ok(claims_of(jwt)), "{key}");
-    }
-    assert_eq!(claims_of(&chained)["exp"], claims_of(&chain)["exp"]);
-    for part in ["0", "1"] {
-        assert!(verify("issuer.pub", &peer.run(&["break", SIGNING_SEED, part, &chained]).unwrap()).is_err(), "{part}");
-    }
-}
-
-#[test]
-fn signing_token_must_be_this_keys_unexpired_provisioner() {
-    let Some(peer) = Peer::find("choria-signing-token") else { return };
-    let chain = |seed, permitted| peer.run(&["chain", ISSUER_SEED, seed, "2h", permitted]).unwrap();
-    let is_usable =
-        |token: &str, at| ServerTokenSigner::new(SigningKey::parse(SIGNING_SEED).unwrap(), Some(token), at).is_ok();
-    let good = chain(SIGNING_SEED, "true");
-    assert!(is_usable(&good, now()) && !is_usable(&good, now().plus(3 * HOUR)));
-    let mut unchained = claims_of(&good);
-    unchained["tcs"] = "".into();
-    for token in [chain(ISSUER_SEED, "true"), chain(SIGNING_SEED, "false"), sign_as_issuer(&unchained), String::new()] {
-        assert!(!is_usable(&token, now()), "{token}");
-    }
-}
-
-#[test]
 fn claims_merge_in_the_references_order() {
     let (signer, now) = (signer(SIGNING_SEED, None), UnixTime::from_secs(1_800_000_000));
     let provider = json!({"plugin.security.provider": "choria"});
@@ -251,19 +187,95 @@ fn invalid_response_is_refused_with_the_fields_name() {
     }
 }
 
-#[test]
-fn go_decrypts_the_helpers_key() {
-    let Some(peer) = Peer::find("choria-key") else { return };
-    let dir = key_files();
-    let [key, certificate] = ["rsa.key", "rsa.crt"].map(|name| fs::read_to_string(dir.path().join(name)).unwrap());
-    let output = json!({"key": key, "certificate": certificate, "ca": certificate}).to_string();
-    let mut go = command(&peer.0).arg("decrypt").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-    let (mut lines, mut public, mut decrypted) =
-        (BufReader::new(go.stdout.take().unwrap()), String::new(), String::new());
-    lines.read_line(&mut public).unwrap();
-    let encrypted = HelperOutput::parse(output.as_bytes()).unwrap().to_credentials(public.trim()).unwrap().key.unwrap();
-    go.stdin.take().unwrap().write_all(&serde_json::to_vec(&encrypted).unwrap()).unwrap();
-    lines.read_to_string(&mut decrypted).unwrap();
-    assert!(go.wait().unwrap().success());
-    assert_eq!(decrypted, key);
+mod system {
+    use super::*;
+
+    #[test]
+    fn tokens_from_choria_verify_with_each_form_of_key() {
+        let peer = Peer::built();
+        let dir = key_files();
+        let read = |name: &str| fs::read_to_string(dir.path().join(name)).unwrap();
+        for (private, public) in [("issuer.seed", "issuer.pub"), ("rsa.key", "rsa.pub"), ("rsa.key", "rsa.crt")] {
+            let text = peer.run(&["provisioning", dir.path().join(private).to_str().unwrap(), "1h"]).unwrap();
+            let (token, key) =
+                (ProvisioningToken::parse(&text).unwrap(), IssuerKey::from_file_text(&(read(public) + "\n")).unwrap());
+            assert!(token.is_signed_by(&key) && token.is_valid_at(now()), "{public}");
+            let (start, end, second) = (token.not_before.unwrap(), token.expires_at.unwrap(), Duration::from_secs(1));
+            let times =
+                [start.minus(61 * second), start.minus(60 * second), end.plus(59 * second), end.plus(60 * second)];
+            assert_eq!(times.map(|at| token.is_valid_at(at)), [false, true, true, false]);
+            assert_eq!(key.to_string().parse(), Ok(key));
+        }
+        let rsa = IssuerKey::from_file_text(&read("rsa.pub")).unwrap();
+        for bits in ["384", "512"] {
+            sh(dir.path(), &format!("printf text | openssl dgst -sha{bits} -sign rsa.key -out signature"));
+            assert!(rsa.has_signed(&format!("RS{bits}"), b"text", &fs::read(dir.path().join("signature")).unwrap()));
+        }
+        let short = sh(dir.path(), "openssl genrsa 2040 | openssl pkey -pubout");
+        let (p256, one) = (key(1).public().to_pem(), format!("01{}", "00".repeat(31)));
+        for text in [&short, &p256, &read("rsa.key"), &"ab".repeat(31), &"ab".repeat(33), &"00".repeat(32), &one, ""] {
+            assert!(IssuerKey::from_file_text(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn choria_accepts_our_server_jwt_and_no_broken_chain() {
+        let peer = Peer::built();
+        let dir = key_files();
+        let verify = |key: &str, jwt: &str| {
+            let claims = peer.run(&["verify", dir.path().join(key).to_str().unwrap(), jwt]);
+            claims.map(|claims| serde_json::from_str::<Value>(&claims).unwrap())
+        };
+        let helper = json!({"server_claims": {"permissions": {"streams": true}, "pub_subjects": ["a.b"]}});
+        let chain = peer.run(&["chain", ISSUER_SEED, SIGNING_SEED, "48h", "true"]).unwrap();
+        let rsa = fs::read_to_string(dir.path().join("rsa.key")).unwrap();
+        let [direct, by_rsa, chained] =
+            [signer(ISSUER_SEED, None), signer(&rsa, None), signer(SIGNING_SEED, Some(&chain))]
+                .map(|signer| issue(&signer, &helper, DEFAULT_VALIDITY, now()));
+        for (key, jwt) in [("issuer.pub", &direct), ("rsa.pub", &by_rsa), ("issuer.pub", &chained)] {
+            assert_eq!(verify(key, jwt), Ok(claims_of(jwt)), "{key}");
+        }
+        assert_eq!(claims_of(&chained)["exp"], claims_of(&chain)["exp"]);
+        for part in ["0", "1"] {
+            assert!(
+                verify("issuer.pub", &peer.run(&["break", SIGNING_SEED, part, &chained]).unwrap()).is_err(),
+                "{part}"
+            );
+        }
+    }
+
+    #[test]
+    fn signing_token_must_be_this_keys_unexpired_provisioner() {
+        let peer = Peer::built();
+        let chain = |seed, permitted| peer.run(&["chain", ISSUER_SEED, seed, "2h", permitted]).unwrap();
+        let is_usable =
+            |token: &str, at| ServerTokenSigner::new(SigningKey::parse(SIGNING_SEED).unwrap(), Some(token), at).is_ok();
+        let good = chain(SIGNING_SEED, "true");
+        assert!(is_usable(&good, now()) && !is_usable(&good, now().plus(3 * HOUR)));
+        let mut unchained = claims_of(&good);
+        unchained["tcs"] = "".into();
+        for token in
+            [chain(ISSUER_SEED, "true"), chain(SIGNING_SEED, "false"), sign_as_issuer(&unchained), String::new()]
+        {
+            assert!(!is_usable(&token, now()), "{token}");
+        }
+    }
+
+    #[test]
+    fn go_decrypts_the_helpers_key() {
+        let peer = Peer::built();
+        let dir = key_files();
+        let [key, certificate] = ["rsa.key", "rsa.crt"].map(|name| fs::read_to_string(dir.path().join(name)).unwrap());
+        let output = json!({"key": key, "certificate": certificate, "ca": certificate}).to_string();
+        let mut go = command(&peer.0).arg("decrypt").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        let (mut lines, mut public, mut decrypted) =
+            (BufReader::new(go.stdout.take().unwrap()), String::new(), String::new());
+        lines.read_line(&mut public).unwrap();
+        let encrypted =
+            HelperOutput::parse(output.as_bytes()).unwrap().to_credentials(public.trim()).unwrap().key.unwrap();
+        go.stdin.take().unwrap().write_all(&serde_json::to_vec(&encrypted).unwrap()).unwrap();
+        lines.read_to_string(&mut decrypted).unwrap();
+        assert!(go.wait().unwrap().success());
+        assert_eq!(decrypted, key);
+    }
 }

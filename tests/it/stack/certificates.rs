@@ -56,7 +56,7 @@ fn csr_report(node: &TestNode, purpose: &str, csr: &str) -> String {
 
 #[tokio::test]
 async fn group_c_no_hostile_leaf_opens_a_call() {
-    let Some(mut stack) = Stack::up("stack-leaves").await else { return };
+    let mut stack = Stack::up("stack-leaves").await;
     let node = test_node(&stack.nodes[0], &stack.task);
     let ca = stolen_ca(&stack.site.dir.path().join("worker"));
     let before = stack.files();
@@ -88,7 +88,7 @@ async fn group_c_no_hostile_leaf_opens_a_call() {
 
 #[tokio::test]
 async fn group_c_no_hostile_csr_becomes_a_request() {
-    let Some(mut stack) = Stack::up("stack-csrs").await else { return };
+    let mut stack = Stack::up("stack-csrs").await;
     open_window(&stack.site);
     let (sim, task) = approved(&stack.site, &stack.target, 3).await;
     let node = test_node(&sim, &task);

@@ -63,7 +63,7 @@ fn rows(id: &str) -> Vec<(String, Vec<u8>, u16)> {
 
 #[tokio::test]
 async fn group_h_is_refused_and_changes_nothing() {
-    let Some(mut stack) = Stack::up("stack-edge").await else { return };
+    let mut stack = Stack::up("stack-edge").await;
     // While the window is closed, first-contact bodies are not read.
     open_window(&stack.site);
     let before = stack.files();
@@ -93,7 +93,7 @@ async fn group_h_is_refused_and_changes_nothing() {
 
 #[tokio::test]
 async fn group_h_foreign_tls_fails_at_the_handshake() {
-    let Some(mut stack) = Stack::up("stack-tls").await else { return };
+    let mut stack = Stack::up("stack-tls").await;
     let before = stack.files();
     let elsewhere = Dialer::new(stack.site.address, "elsewhere.test", &stack.site.root_pem().unwrap()).unwrap();
     assert!(elsewhere.connect_tls().await.is_err(), "another name");

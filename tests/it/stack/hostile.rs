@@ -96,7 +96,7 @@ fn mode(path: &Path, mode: u32) {
 
 #[tokio::test]
 async fn agent_client_accepts_nothing_from_a_lying_controller() {
-    let Some(stack) = Stack::up("stack-hostile").await else { return };
+    let stack = Stack::up("stack-hostile").await;
     let read = |name: &str| std::fs::read_to_string(stack.site.dir.path().join("controller/tls").join(name)).unwrap();
     let hostile = serve(&read("endpoint.pem"), &read("endpoint.key"), stack.target.clone()).await.unwrap();
     let mut agent = AgentParts::new(&stack, hostile.address.port());

@@ -70,7 +70,7 @@ fn envelopes(good: &str) -> Vec<(&'static str, Vec<u8>)> {
 
 #[tokio::test]
 async fn group_j_is_refused_and_changes_nothing() {
-    let Some(mut stack) = Stack::up("stack-json").await else { return };
+    let mut stack = Stack::up("stack-json").await;
     let (before, certificate) = (stack.files(), stack.certificate());
     let mut stranger = stack.stranger().await;
     let good = stack.beat.clone();

@@ -26,7 +26,7 @@ use lucia_tests::programs::{CONTROLLER_NAME, Running, Site};
 use lucia_tests::sim::{Dialer, SimNode};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use crate::second::{built_programs_dir, skip};
+use crate::real_programs::programs_dir;
 
 /// Both programs, and two enrolled nodes.
 struct Stack {
@@ -54,12 +54,8 @@ impl StackReply {
 }
 
 impl Stack {
-    /// Returns `None` and records a skip if the programs are not built.
-    async fn up(name: &str) -> Option<Self> {
-        let Some(bin) = built_programs_dir() else {
-            skip(name, "no built programs beside this test; `make test` builds them first");
-            return None;
-        };
+    async fn up(name: &str) -> Self {
+        let bin = programs_dir();
         let site = Site::create(&bin, name, 64, "journal").unwrap();
         let (worker, controller) = site.up().await.unwrap();
         open_window(&site);
@@ -74,7 +70,7 @@ impl Stack {
         let beat = serde_json::to_string(&nodes[0].report().unwrap()).unwrap();
         let mut stack = Self { site, target, worker, controller, nodes, task: tasks.swap_remove(0), beat };
         stack.restart().await;
-        Some(stack)
+        stack
     }
 
     /// Restarts both programs, which flushes their in-memory state to disk.

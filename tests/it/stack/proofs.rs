@@ -49,7 +49,7 @@ fn is_identity_refusal(reply: &StackReply) -> bool {
 
 #[tokio::test]
 async fn group_s_is_refused_and_changes_nothing() {
-    let Some(mut stack) = Stack::up("stack-proofs").await else { return };
+    let mut stack = Stack::up("stack-proofs").await;
     let (certificate, beat) = (stack.certificate(), stack.beat.clone());
     let id = stack.id().clone();
     let mut stranger = stack.stranger().await;

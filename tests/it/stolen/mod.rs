@@ -6,7 +6,7 @@
 
 mod attacks;
 mod database;
-mod node;
+mod system;
 mod worker;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,7 +25,7 @@ use lucia_tests::hostile_controller::{StolenDisk, now};
 use lucia_tests::programs::{Running, Site};
 use lucia_worker::ledger::{AdmittedBy, Entry, Ledger, NodeNames};
 
-use crate::second::{built_programs_dir, skip};
+use crate::real_programs::programs_dir;
 use database::StolenDatabase;
 
 /// An owner.
@@ -82,17 +82,9 @@ struct StolenFleet {
 }
 
 impl StolenFleet {
-    /// Returns `None` and records a skip if the programs are not built, or PostgreSQL is needed and missing.
-    fn begin(name: &str, access: Access) -> Option<Self> {
+    fn begin(name: &str, access: Access) -> Self {
         let name = &format!("{name}-{access:?}");
-        if access == Access::Database && lucia_tests::postgres::installed_programs().is_none() {
-            skip(name, "PostgreSQL is not installed");
-            return None;
-        }
-        let Some(bin) = built_programs_dir() else {
-            skip(name, "no built programs beside this test; `make test` builds them first");
-            return None;
-        };
+        let bin = programs_dir();
         let site = Site::create(&bin, name, 64, "owner").unwrap();
         let now = now();
         seed_ledger(&site, now);
@@ -111,7 +103,7 @@ impl StolenFleet {
             }
         };
         let fleet = Root::from_pem(&site.root_pem().unwrap()).unwrap().sha256();
-        Some(Self { database, bin, site, worker, disk, fleet, now })
+        Self { database, bin, site, worker, disk, fleet, now }
     }
 
     fn path(&self, name: &str) -> PathBuf {

@@ -97,13 +97,8 @@ fn worker_executes_only_orders_signed_by_an_owner() {
     attack_with_orders(Access::Disk);
 }
 
-#[test]
-fn database_writer_gets_no_order_past_the_worker() {
-    attack_with_orders(Access::Database);
-}
-
 fn attack_with_orders(access: Access) {
-    let Some(story) = StolenFleet::begin("stolen-worker", access) else { return };
+    let story = StolenFleet::begin("stolen-worker", access);
     story.remove_carol();
     story.roster();
     for number in [STRANGER, LAPSED, COPIED, LEAVING] {
@@ -168,13 +163,8 @@ fn forged_journal_and_queue_admit_nobody() {
     attack_with_forgeries(Access::Disk);
 }
 
-#[test]
-fn forged_rows_admit_nobody() {
-    attack_with_forgeries(Access::Database);
-}
-
 fn attack_with_forgeries(access: Access) {
-    let Some(story) = StolenFleet::begin("stolen-queue", access) else { return };
+    let story = StolenFleet::begin("stolen-queue", access);
     let (stranger, copied) = (TestNode::new(STRANGER), TestNode::new(COPIED));
     story.forge_approval(&stranger);
     story.forge_approval(&copied);
@@ -254,4 +244,18 @@ fn attack_with_forgeries(access: Access) {
     let listed = story.site.run("lucia-enrollment-worker", &["owner", "list", "--config", &config]).unwrap();
     let listed = String::from_utf8(listed.stdout).unwrap();
     assert!(listed.contains("alice") && !listed.contains("mallory"), "{listed}");
+}
+
+mod system {
+    use super::*;
+
+    #[test]
+    fn database_writer_gets_no_order_past_the_worker() {
+        attack_with_orders(Access::Database);
+    }
+
+    #[test]
+    fn forged_rows_admit_nobody() {
+        attack_with_forgeries(Access::Database);
+    }
 }

@@ -17,7 +17,6 @@ use lucia_proto::files::journal::EventActor;
 use nix::mount::{MsFlags, mount};
 
 use crate::faults::walk::classify_step;
-use crate::skip;
 use crate::world::{Machine, Program, SEEDS, World};
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -25,12 +24,9 @@ const HOUR: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(86_400);
 
 /// Runs a story in a thread with its own mount namespace, so that its mounts are private and end with it.
-fn with_mounts(name: &str, story: impl AsyncFnOnce() + Send + 'static) {
-    let name = name.to_owned();
+fn with_mounts(story: impl AsyncFnOnce() + Send + 'static) {
     let thread = std::thread::spawn(move || {
-        if let Err(errno) = crate::real_programs::enter_private_mounts() {
-            return skip(&name, &format!("this machine gives no mount name space ({errno})"));
-        }
+        crate::real_programs::enter_private_mounts().unwrap();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
         runtime.block_on(story());
     });
@@ -159,14 +155,14 @@ async fn renew_on_full_disk(faulty: Program, options: &'static str, take: fn(&Pa
 #[test]
 fn full_disk_loses_no_heartbeat_and_recovers() {
     for faulty in [Program::Controller, Program::Agent, Program::Worker] {
-        with_mounts("faults-full", move || renew_on_full_disk(faulty, "size=512k", fill));
+        with_mounts(move || renew_on_full_disk(faulty, "size=512k", fill));
     }
 }
 
 #[test]
 fn inode_exhaustion_acts_as_full_disk() {
     for faulty in [Program::Controller, Program::Agent, Program::Worker] {
-        with_mounts("faults-inodes", move || renew_on_full_disk(faulty, "size=2m,nr_inodes=60", fill_inodes));
+        with_mounts(move || renew_on_full_disk(faulty, "size=2m,nr_inodes=60", fill_inodes));
     }
 }
 
@@ -175,7 +171,7 @@ fn inode_exhaustion_acts_as_full_disk() {
 #[test]
 fn full_etc_keeps_keys_and_still_revokes() {
     for options in ["size=16k", "size=1m,nr_inodes=12"] {
-        with_mounts("faults-etc", async move || {
+        with_mounts(async move || {
             let world = World::new(SEEDS[0]);
             let root = Root::at(&world.path("etc-story"));
             let dir = root.join("etc/ssh/lucia-authorized-keys");

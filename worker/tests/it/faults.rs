@@ -16,18 +16,6 @@ use crate::site::{BINARY, Site, command};
 /// A request is answered within this, with inotify or without.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Notes that a test is skipped if it needs root: `make test` counts the note, and it is a failure under CI.
-fn is_root(test: &str) -> bool {
-    if nix::unistd::geteuid().is_root() {
-        return true;
-    }
-    let notes = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/test-skips");
-    std::fs::create_dir_all(&notes).unwrap();
-    std::fs::write(notes.join(test), format!("{test}: it mounts, which takes root. Fix: run the tests as root\n"))
-        .unwrap();
-    false
-}
-
 fn issued_count(site: &Site) -> usize {
     let ledger = std::fs::read_to_string(site.path("worker/ledger.jsonl")).unwrap();
     ledger.matches("\"kind\":\"issued\"").count()
@@ -103,37 +91,6 @@ fn killed_worker_leaves_one_leaf_per_node() {
     site.run(&["status"]).exit(0);
 }
 
-#[test]
-fn full_disk_loses_nothing_and_recovers() {
-    if !is_root("worker-full-disk") {
-        return;
-    }
-    for free_pages in 0..9_u64 {
-        let mut site = Site::new("admission = \"journal\"");
-        let node = TestNode::new(1);
-        site.controller.approve(&node);
-        move_to_tmpfs(&site.path("worker"), "size=256k,mode=700");
-        let filler = site.path("worker/filler");
-        fill(&filler, free_pages);
-        site.controller.request_certificate(&node);
-        let before = std::fs::read_to_string(site.path("worker/ledger.jsonl")).unwrap();
-        let ran = site.run(&["once"]);
-        let has_answer = site.controller.answer(&node.node_id).is_some();
-        if ran.code == Some(0) {
-            assert!(has_answer, "{free_pages}");
-        } else {
-            ran.expect(1, "space");
-            assert!(!has_answer, "{free_pages}");
-            let after = std::fs::read_to_string(site.path("worker/ledger.jsonl")).unwrap();
-            assert!(after.starts_with(&before), "{free_pages}: what was there stands");
-        }
-        std::fs::remove_file(&filler).unwrap();
-        site.once().expect_counts(0, &[("refused", 0)]);
-        site.accept(&node);
-        assert_eq!(issued_count(&site), 1, "{free_pages}");
-    }
-}
-
 /// Fills the disk except for this many 4096-byte pages.
 fn fill(filler: &Path, free_pages: u64) {
     let mut file = std::fs::File::create(filler).unwrap();
@@ -142,39 +99,6 @@ fn fill(filler: &Path, free_pages: u64) {
     assert!(pages < 4096, "{} is on no small disk", filler.display());
     let length = file.metadata().unwrap().len() / 4096 * 4096;
     file.set_len(length.saturating_sub(free_pages * 4096)).unwrap();
-}
-
-#[test]
-fn inode_exhaustion_and_read_only_disk_lose_nothing() {
-    if !is_root("worker-read-only") {
-        return;
-    }
-    let mut site = Site::new("admission = \"journal\"");
-    let node = TestNode::new(1);
-    site.controller.approve(&node);
-    move_to_tmpfs(&site.path("worker"), "size=1m,nr_inodes=40,mode=700");
-    site.controller.request_certificate(&node);
-    let before = std::fs::read(site.path("worker/ledger.jsonl")).unwrap();
-    let mut fillers = 0;
-    while std::fs::File::create(site.path(&format!("worker/filler{fillers}"))).is_ok() {
-        fillers += 1;
-        assert!(fillers < 4096, "no small disk");
-    }
-    site.run(&["once"]).expect(1, "space");
-    assert!(site.controller.answer(&node.node_id).is_none());
-    assert_eq!(std::fs::read(site.path("worker/ledger.jsonl")).unwrap(), before);
-    for number in 0..fillers {
-        std::fs::remove_file(site.path(&format!("worker/filler{number}"))).unwrap();
-    }
-    let none: Option<&str> = None;
-    let again = |flags| mount(none, &site.path("worker"), none, MsFlags::MS_REMOUNT | flags, none).unwrap();
-    again(MsFlags::MS_RDONLY);
-    site.run(&["once"]).expect(1, "worker");
-    assert!(site.controller.answer(&node.node_id).is_none());
-    assert_eq!(std::fs::read(site.path("worker/ledger.jsonl")).unwrap(), before);
-    again(MsFlags::empty());
-    site.once().expect_counts(0, &[("issued", 1)]);
-    site.accept(&node);
 }
 
 /// The worker as a daemon, stopped when the test ends.
@@ -221,22 +145,6 @@ fn assert_answered(site: &mut Site, number: u8) {
     site.accept(&node);
 }
 
-#[test]
-fn without_inotify_a_request_is_answered_within_ten_seconds() {
-    if !is_root("worker-no-inotify") {
-        return;
-    }
-    for limit in ["max_inotify_instances", "max_inotify_watches"] {
-        let mut site = Site::new("admission = \"journal\"");
-        let script = format!("echo 0 >/proc/sys/user/{limit} && exec \"$0\" run --config \"$1\"");
-        let _daemon = Daemon::start(
-            unshare_command().args(["-U", "-r", "sh", "-c", &script, BINARY]).arg(site.path("worker.toml")),
-        );
-        await_status(&site);
-        assert_answered(&mut site, 1);
-    }
-}
-
 #[expect(clippy::disallowed_methods, reason = "a namespace in which the limits of inotify are the test's own")]
 fn unshare_command() -> Command {
     Command::new("unshare")
@@ -265,4 +173,79 @@ fn replaced_directories_and_event_overflow_cost_one_poll() {
     }
     nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGCONT).unwrap();
     assert_answered(&mut site, 3);
+}
+
+mod system {
+    use super::*;
+
+    #[test]
+    fn full_disk_loses_nothing_and_recovers() {
+        for free_pages in 0..9_u64 {
+            let mut site = Site::new("admission = \"journal\"");
+            let node = TestNode::new(1);
+            site.controller.approve(&node);
+            move_to_tmpfs(&site.path("worker"), "size=256k,mode=700");
+            let filler = site.path("worker/filler");
+            fill(&filler, free_pages);
+            site.controller.request_certificate(&node);
+            let before = std::fs::read_to_string(site.path("worker/ledger.jsonl")).unwrap();
+            let ran = site.run(&["once"]);
+            let has_answer = site.controller.answer(&node.node_id).is_some();
+            if ran.code == Some(0) {
+                assert!(has_answer, "{free_pages}");
+            } else {
+                ran.expect(1, "space");
+                assert!(!has_answer, "{free_pages}");
+                let after = std::fs::read_to_string(site.path("worker/ledger.jsonl")).unwrap();
+                assert!(after.starts_with(&before), "{free_pages}: what was there stands");
+            }
+            std::fs::remove_file(&filler).unwrap();
+            site.once().expect_counts(0, &[("refused", 0)]);
+            site.accept(&node);
+            assert_eq!(issued_count(&site), 1, "{free_pages}");
+        }
+    }
+
+    #[test]
+    fn inode_exhaustion_and_read_only_disk_lose_nothing() {
+        let mut site = Site::new("admission = \"journal\"");
+        let node = TestNode::new(1);
+        site.controller.approve(&node);
+        move_to_tmpfs(&site.path("worker"), "size=1m,nr_inodes=40,mode=700");
+        site.controller.request_certificate(&node);
+        let before = std::fs::read(site.path("worker/ledger.jsonl")).unwrap();
+        let mut fillers = 0;
+        while std::fs::File::create(site.path(&format!("worker/filler{fillers}"))).is_ok() {
+            fillers += 1;
+            assert!(fillers < 4096, "no small disk");
+        }
+        site.run(&["once"]).expect(1, "space");
+        assert!(site.controller.answer(&node.node_id).is_none());
+        assert_eq!(std::fs::read(site.path("worker/ledger.jsonl")).unwrap(), before);
+        for number in 0..fillers {
+            std::fs::remove_file(site.path(&format!("worker/filler{number}"))).unwrap();
+        }
+        let none: Option<&str> = None;
+        let again = |flags| mount(none, &site.path("worker"), none, MsFlags::MS_REMOUNT | flags, none).unwrap();
+        again(MsFlags::MS_RDONLY);
+        site.run(&["once"]).expect(1, "worker");
+        assert!(site.controller.answer(&node.node_id).is_none());
+        assert_eq!(std::fs::read(site.path("worker/ledger.jsonl")).unwrap(), before);
+        again(MsFlags::empty());
+        site.once().expect_counts(0, &[("issued", 1)]);
+        site.accept(&node);
+    }
+
+    #[test]
+    fn without_inotify_a_request_is_answered_within_ten_seconds() {
+        for limit in ["max_inotify_instances", "max_inotify_watches"] {
+            let mut site = Site::new("admission = \"journal\"");
+            let script = format!("echo 0 >/proc/sys/user/{limit} && exec \"$0\" run --config \"$1\"");
+            let _daemon = Daemon::start(
+                unshare_command().args(["-U", "-r", "sh", "-c", &script, BINARY]).arg(site.path("worker.toml")),
+            );
+            await_status(&site);
+            assert_answered(&mut site, 1);
+        }
+    }
 }

@@ -126,13 +126,6 @@ fn only_root_enters_but_any_container_user_reads() {
     let path = deploy(&scratch, NEW).unwrap().path().to_owned();
     assert_eq!(mode(&scratch.root().stacks()), 0o700);
     assert_eq!([".", "conf", ".env", "run.sh"].map(|name| mode(&path.join(name))), [0o755, 0o755, 0o644, 0o755]);
-
-    // A service takes the file over. Only root can give it away.
-    let uid = if nix::unistd::geteuid().is_root() { 999 } else { nix::unistd::geteuid().as_raw() };
-    std::os::unix::fs::chown(path.join(".env"), Some(uid), None).unwrap();
-    fs::set_permissions(path.join(".env"), fs::Permissions::from_mode(0o4640)).unwrap();
-    deploy(&scratch, OLD).unwrap();
-    assert_eq!((mode(&path.join(".env")), fs::metadata(path.join(".env")).unwrap().uid()), (0o640, uid));
 }
 
 #[test]
@@ -239,4 +232,18 @@ fn damaged_state_is_never_used() {
         open(&scratch).unwrap().plan(&revision(OLD), Overwrite::Changed),
         Err(FilePlanError::Conflicts(_))
     ));
+}
+
+mod system {
+    use super::*;
+
+    #[test]
+    fn file_that_a_service_took_over_keeps_its_owner() {
+        let scratch = Scratch::new();
+        let path = deploy(&scratch, NEW).unwrap().path().join(".env");
+        std::os::unix::fs::chown(&path, Some(999), None).unwrap();
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o4640)).unwrap();
+        deploy(&scratch, OLD).unwrap();
+        assert_eq!((mode(&path), fs::metadata(&path).unwrap().uid()), (0o640, 999));
+    }
 }

@@ -22,18 +22,6 @@ if [ "$held" = yes ]; then exec flock -n /var/lib/lucia/agent/.lease "$0" "$@"; 
 exec "$0" "$@"
 "#;
 
-/// Returns whether this machine lets a test create namespaces. If not, a note marks the test as skipped.
-fn can_create_namespaces() -> bool {
-    let works = Command::new("unshare").args(["-U", "-r", "-m", "true"]).status().is_ok_and(|status| status.success());
-    if !works {
-        let notes = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/test-skips");
-        std::fs::create_dir_all(&notes).unwrap();
-        let text = "agent-why: it makes a user namespace. Fix: allow them, or run the tests as root\n";
-        std::fs::write(notes.join("agent-why"), text).unwrap();
-    }
-    works
-}
-
 fn run_in_namespace(hot: &str, daemon_runs: bool, verb: &[&str]) -> Output {
     let locked = if daemon_runs { "yes" } else { "no" };
     let unshare = ["-U", "-r", "-m", "sh", "-c", MACHINE, AGENT, hot, locked];
@@ -63,9 +51,6 @@ fn reported_cause(output: &Output) -> String {
 
 #[test]
 fn why_and_status_detect_daemon_and_heartbeat_age() {
-    if !can_create_namespaces() {
-        return;
-    }
     let boot = std::fs::read_to_string(BOOT_ID).unwrap().trim().to_owned();
     let other = "00000000-0000-4000-8000-000000000000";
     let rows = [

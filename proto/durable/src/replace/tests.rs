@@ -284,34 +284,33 @@ fn writers_of_one_name_do_not_mix() {
     });
 }
 
-#[test]
-fn a_full_disk_leaves_the_old_file() {
-    let scratch = Scratch::new();
-    let small = scratch.path().join("small");
-    std::fs::create_dir(&small).unwrap();
-    // A per-thread mount namespace: no other test sees the mount, and it ends with the thread.
-    let thread = std::thread::spawn(move || {
-        use nix::mount::{MsFlags, mount};
-        let mounted = nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).and_then(|()| {
-            mount::<str, str, str, str>(None, "/", None, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None)?;
-            mount(Some("tmpfs"), &small, Some("tmpfs"), MsFlags::empty(), Some("size=64k,mode=0700"))
+mod system {
+    use super::*;
+
+    #[test]
+    fn a_full_disk_leaves_the_old_file() {
+        let scratch = Scratch::new();
+        let small = scratch.path().join("small");
+        std::fs::create_dir(&small).unwrap();
+        // A per-thread mount namespace: no other test sees the mount, and it ends with the thread.
+        let thread = std::thread::spawn(move || {
+            use nix::mount::{MsFlags, mount};
+            nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).unwrap();
+            mount::<str, str, str, str>(None, "/", None, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None).unwrap();
+            mount(Some("tmpfs"), &small, Some("tmpfs"), MsFlags::empty(), Some("size=64k,mode=0700")).unwrap();
+            let dir = PrivateDir::open(&small, DirRules::private()).unwrap();
+            dir.replace(&name("f"), &[b'o'; 20_000], 0o600).unwrap();
+            let full = dir.replace(&name("f"), &[b'n'; 60_000], 0o600);
+            assert!(matches!(full, Err(WriteError::Full { .. })), "{full:?}");
+            let full = dir.replace_all(&[(name("f"), vec![b'n'; 20_000]), (name("g"), vec![b'n'; 30_000])], 0o600);
+            assert!(matches!(full, Err(WriteError::Full { .. })), "{full:?}");
+            assert_eq!(
+                dir.read(&name("f"), 1 << 20, FileRules::private()).unwrap(),
+                FileContents::Found(vec![b'o'; 20_000])
+            );
+            assert_eq!(dir.list(10).unwrap().names, [name("f")]);
+            dir.replace(&name("f"), &[b'n'; 30_000], 0o600).unwrap();
         });
-        if let Err(errno) = mounted {
-            println!("skipped: this machine gives no mount name space ({errno})");
-            return;
-        }
-        let dir = PrivateDir::open(&small, DirRules::private()).unwrap();
-        dir.replace(&name("f"), &[b'o'; 20_000], 0o600).unwrap();
-        let full = dir.replace(&name("f"), &[b'n'; 60_000], 0o600);
-        assert!(matches!(full, Err(WriteError::Full { .. })), "{full:?}");
-        let full = dir.replace_all(&[(name("f"), vec![b'n'; 20_000]), (name("g"), vec![b'n'; 30_000])], 0o600);
-        assert!(matches!(full, Err(WriteError::Full { .. })), "{full:?}");
-        assert_eq!(
-            dir.read(&name("f"), 1 << 20, FileRules::private()).unwrap(),
-            FileContents::Found(vec![b'o'; 20_000])
-        );
-        assert_eq!(dir.list(10).unwrap().names, [name("f")]);
-        dir.replace(&name("f"), &[b'n'; 30_000], 0o600).unwrap();
-    });
-    thread.join().unwrap();
+        thread.join().unwrap();
+    }
 }

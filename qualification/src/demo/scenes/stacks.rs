@@ -6,7 +6,7 @@ use super::{on_first_server, show};
 use crate::demo::timeline::{Actor, Timeline};
 use crate::docker::{DOCKERD, IMPORT_IMAGE, START_REGISTRY};
 use crate::quickstart::{Lab, Quickstart, SAMPLE_PACKAGES};
-use crate::skip;
+use crate::workspace;
 
 /// Debian's programs, as `make setup` unpacks them.
 const PROGRAMS: [&str; 8] = [
@@ -75,7 +75,7 @@ pub(super) fn play(_: &Lab, fleet: &mut Quickstart, screen: &Timeline) -> io::Re
 
 fn copy_programs(fleet: &Quickstart) -> io::Result<()> {
     let target = fleet.servers.get("web-1").ok_or(io::ErrorKind::NotFound)?.root().join("srv/docker");
-    let unpacked = skip::workspace().join("target/docker-trixie");
+    let unpacked = workspace().join("target/docker-trixie");
     on_first_server(fleet, "mkdir -p /srv/docker")?;
     for program in PROGRAMS {
         let mut places = PROGRAM_DIRECTORIES.iter().map(|directory| unpacked.join(directory).join(program));

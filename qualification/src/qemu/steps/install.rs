@@ -11,7 +11,7 @@ use crate::packages::Suite;
 use crate::qemu::check::{ensure, ensure_contains, pause, skip};
 use crate::qemu::guest::{FIXTURE, Guest, Hardware};
 use crate::qemu::rig::{NODE, Rig, SITE_ADDRESS};
-use crate::skip::workspace;
+use crate::workspace;
 
 const EXAMPLES_URL: &str = "http://packages.example.org/examples";
 const INSTALLER: &str = "installer/usr/lib/debian-installer/images/12/amd64/text/debian-installer/amd64";

@@ -8,8 +8,8 @@ use lucia_qualification::first_contact::{CA_LINE, Orchestrator, add_console, boo
 use lucia_qualification::packages::Suite;
 use lucia_qualification::program::Program;
 use lucia_qualification::quickstart::{Lab, Quickstart};
-use lucia_qualification::skip::workspace;
 use lucia_qualification::terminal::Terminal;
+use lucia_qualification::workspace;
 
 use crate::fleet::{after_the_readme, eventually, ok, sh};
 

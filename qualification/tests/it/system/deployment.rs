@@ -8,10 +8,10 @@ use std::time::Duration;
 use lucia_qualification::network::Network;
 use lucia_qualification::node::{Node, NodeSpec};
 use lucia_qualification::program::{Program, copy_stripped};
-use lucia_qualification::skip::workspace;
 use lucia_qualification::wait::wait_every;
+use lucia_qualification::workspace;
 
-use crate::common::{Scratch, built_program, skipped, stdout_of};
+use crate::common::{Scratch, built_program, stdout_of};
 
 /// Runs a shell line on a node, and asserts that it succeeds.
 #[track_caller]
@@ -75,9 +75,6 @@ fn word_after<'a>(text: &'a str, label: &str) -> &'a str {
 
 #[test]
 fn the_documents_commands_make_a_fleet_and_its_first_node() {
-    if skipped("the_documents_commands_make_a_fleet_and_its_first_node") {
-        return;
-    }
     let scratch = Scratch::new("deployment");
     let network = Network::start(Path::new(env!("CARGO_BIN_EXE_lucia-qualification"))).unwrap();
     let disks = scratch.0.join("disks");
@@ -204,9 +201,6 @@ fn set_up(host: &Node) {
 
 #[test]
 fn killed_setup_resumes_or_gives_a_working_hint() {
-    if skipped("killed_setup_resumes_or_gives_a_working_hint") {
-        return;
-    }
     let scratch = Scratch::new("setup-cut");
     let spec = scratch.spec("host");
     write_host_files(&spec.upper.join("root"));
@@ -251,9 +245,6 @@ fn killed_setup_resumes_or_gives_a_working_hint() {
 
 #[test]
 fn setup_configures_the_worker_for_a_remote_controller() {
-    if skipped("setup_configures_the_worker_for_a_remote_controller") {
-        return;
-    }
     let scratch = Scratch::new("workers-half");
     let spec = scratch.spec("host");
     let root = spec.upper.join("root");

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use lucia_proto::pki::key::PrivateKey;
 use lucia_qualification::node::Node;
-use lucia_qualification::skip::workspace;
 use lucia_qualification::wait::wait_for;
+use lucia_qualification::workspace;
 
-use crate::common::{Scratch, built_program, skipped, stdout_of};
+use crate::common::{Scratch, built_program, stdout_of};
 
 /// Writes the system as an image has it: the agent, its enabled unit, and settings for a controller that does not
 /// exist.
@@ -67,9 +67,6 @@ fn unit_state(node: &Node) -> (String, String) {
 
 #[test]
 fn expected_exit_keeps_system_running_and_why_explains_it() {
-    if skipped("expected_exit_keeps_system_running_and_why_explains_it") {
-        return;
-    }
     let scratch = Scratch::new("ends");
     let spec = scratch.spec("ends");
     write_image_files(&spec.upper.join("root"));

@@ -7,7 +7,7 @@ use lucia_qualification::network::Network;
 use lucia_qualification::node::{Node, NodeError, NodeSpec};
 use lucia_qualification::program::Program;
 
-use crate::common::{Scratch, skipped, stdout_of};
+use crate::common::{Scratch, stdout_of};
 
 /// Returns the remaining traces of the node `name` on this machine: cgroups, mounts and process namespaces.
 fn leftovers_of(name: &str) -> Vec<String> {
@@ -34,9 +34,6 @@ fn leftovers_of(name: &str) -> Vec<String> {
 
 #[test]
 fn a_node_is_a_running_systemd_debian_of_its_own() {
-    if skipped("a_node_is_a_running_systemd_debian_of_its_own") {
-        return;
-    }
     let scratch = Scratch::new("running");
     let node = Node::boot(scratch.spec("running")).unwrap();
     assert_eq!(stdout_of(&node, &["systemctl", "is-system-running", "--wait"]), "running", "{:?}", failed_units(&node));
@@ -54,9 +51,6 @@ fn failed_units(node: &Node) -> String {
 
 #[test]
 fn second_boot_keeps_files_and_changes_boot_id() {
-    if skipped("second_boot_keeps_files_and_changes_boot_id") {
-        return;
-    }
     let scratch = Scratch::new("twice");
     let first = Node::boot(scratch.spec("twice")).unwrap();
     let (boot, machine) = (first.boot_id().to_owned(), stdout_of(&first, &["cat", "/etc/machine-id"]));
@@ -77,9 +71,6 @@ fn second_boot_keeps_files_and_changes_boot_id() {
 
 #[test]
 fn stopped_dropped_and_failed_nodes_leave_nothing() {
-    if skipped("stopped_dropped_and_failed_nodes_leave_nothing") {
-        return;
-    }
     let scratch = Scratch::new("nothing");
     let stopped = Node::boot(scratch.spec("gone-stopped")).unwrap();
     // A search that finds no running node would prove nothing.
@@ -100,9 +91,6 @@ fn stopped_dropped_and_failed_nodes_leave_nothing() {
 
 #[test]
 fn nodes_reach_the_host_of_their_network_and_one_another() {
-    if skipped("nodes_reach_the_host_of_their_network_and_one_another") {
-        return;
-    }
     let scratch = Scratch::new("network");
     let network = Network::start(Path::new(env!("CARGO_BIN_EXE_lucia-qualification"))).unwrap();
     let plugged =

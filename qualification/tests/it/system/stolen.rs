@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use lucia_qualification::node::Node;
 use lucia_qualification::program::Program;
-use lucia_qualification::skip::workspace;
 use lucia_qualification::wait::wait_every;
+use lucia_qualification::workspace;
 
-use crate::common::{Scratch, built_program, skipped, stdout_of};
+use crate::common::{Scratch, built_program, stdout_of};
 
 const WORKER: &str = "lucia-enrollment-worker";
 const RESPONSES: &str = "/var/lib/lucia/controller/nodes/enrollment-responses";
@@ -124,9 +124,6 @@ fn assert_other_processes_are_out_of_reach(node: &Node) {
 
 #[test]
 fn a_stolen_controller_does_not_stop_the_worker() {
-    if skipped("a_stolen_controller_does_not_stop_the_worker") {
-        return;
-    }
     let scratch = Scratch::new("stolen");
     let spec = scratch.spec("stolen");
     let bin = built_program("lucia-controller");

@@ -13,7 +13,6 @@ use lucia_tests::programs::{CONTROLLER_NAME, Running, Site, run_within};
 use lucia_tests::sim::{Dialer, Failure, SimNode};
 
 use crate::real_programs::{join_node, programs_dir};
-use crate::skip;
 
 pub(super) const URL: &str = "postgresql://lucia@10.9.0.20,10.9.0.21/lucia";
 /// The places in [`Cluster::services`].
@@ -46,11 +45,9 @@ pub(super) fn eventually<T>(what: &str, mut check: impl FnMut() -> Option<T>) ->
 
 impl Cluster {
     /// Starts a site in SQLite, joins a node, and then follows `docs/high-availability.md`. The first controller is active.
-    pub(super) async fn start(name: &str) -> Option<(Self, SimNode)> {
-        let (Some(bin), Some(_), Ok(())) = (programs_dir(), installed_programs(), enter_private_network()) else {
-            skip(name, "no built programs beside this test, no PostgreSQL, or no network namespaces");
-            return None;
-        };
+    pub(super) async fn start(name: &str) -> (Self, SimNode) {
+        let bin = programs_dir();
+        enter_private_network().unwrap();
         let site = Site::create(&bin, name, 16, "journal").unwrap();
         let (worker, controller) = site.up().await.unwrap();
         site.ctl(&["window", "open", "--minutes", "30"]).unwrap();
@@ -90,7 +87,7 @@ impl Cluster {
         }
         cluster.wait_for_standby();
         let node = node.moved_to(&cluster.dialer(0)).await.unwrap();
-        Some((cluster, node))
+        (cluster, node)
     }
 
     fn write_settings(&self) {

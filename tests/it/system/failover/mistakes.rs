@@ -15,7 +15,7 @@ fn wait_for_role(cluster: &Cluster, role: ControllerRole) -> Option<String> {
 
 #[tokio::test]
 async fn standby_reports_what_keeps_it_from_taking_over() {
-    let Some((mut cluster, _)) = Cluster::start("failover-mistakes").await else { return };
+    let (mut cluster, _) = Cluster::start("failover-mistakes").await;
     let host = &cluster.services[0].host;
     let mut balancer = host.run(|| Ok(TcpStream::connect((host.address(), 8443))?)).unwrap();
     balancer.write_all(b"\r\n\r\n\0\r\nQUIT\n").unwrap();
@@ -64,7 +64,7 @@ async fn standby_reports_what_keeps_it_from_taking_over() {
 
 #[tokio::test]
 async fn relay_trusts_no_size_and_survives_unreadable_answers() {
-    let Some((cluster, _)) = Cluster::start("failover-sizes").await else { return };
+    let (cluster, _) = Cluster::start("failover-sizes").await;
     let queue = cluster.site.dir.path().join("controller/nodes");
     let relay_says = |text: &str| eventually(text, || cluster.status(0)?.relay_problem.filter(|it| it.contains(text)));
     fs::rename(queue.join("owner-responses"), queue.join("away")).unwrap();

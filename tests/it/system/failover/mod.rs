@@ -3,8 +3,8 @@
 mod cluster;
 mod jobs;
 mod mistakes;
-mod patroni;
 mod soak;
+mod soak_only;
 
 use std::fs;
 use std::io::{Read as _, Write as _};
@@ -70,7 +70,7 @@ fn assert_exits_saying(cluster: &mut Cluster, at: usize, words: &str) {
 
 #[tokio::test]
 async fn standby_takes_over_and_refuses_earlier_proofs() {
-    let Some((mut cluster, mut node)) = Cluster::start("failover-crash").await else { return };
+    let (mut cluster, mut node) = Cluster::start("failover-crash").await;
     let view = cluster.wait_for_standby();
     let roles: Vec<_> = view.controllers.iter().map(|row| row.role).collect();
     assert_eq!((roles, view.is_synchronous), (vec![ControllerRole::Active, ControllerRole::Standby], false));
@@ -106,7 +106,7 @@ async fn standby_takes_over_and_refuses_earlier_proofs() {
 
 #[tokio::test]
 async fn frozen_or_partitioned_controller_commits_nothing_more() {
-    let Some((mut cluster, mut node)) = Cluster::start("failover-freeze").await else { return };
+    let (mut cluster, mut node) = Cluster::start("failover-freeze").await;
     let before = cluster.opened_windows();
     crate::faults::takeover::suspend(cluster.process(0));
     // `make test` resumes it right after the takeover.
@@ -137,7 +137,7 @@ async fn frozen_or_partitioned_controller_commits_nothing_more() {
 
 #[tokio::test]
 async fn commit_that_missed_the_replica_is_not_acknowledged() {
-    let Some((mut cluster, node)) = Cluster::start("failover-cancel").await else { return };
+    let (mut cluster, node) = Cluster::start("failover-cancel").await;
     let mut replica = cluster.start_replica();
     cluster.require_synchronous_commits();
     eventually("synchronous commits", || cluster.status(0).filter(|view| view.is_synchronous));
@@ -163,7 +163,7 @@ async fn commit_that_missed_the_replica_is_not_acknowledged() {
 
 #[tokio::test]
 async fn promoting_a_lagging_replica_is_reported() {
-    let Some((mut cluster, node)) = Cluster::start("failover-gap").await else { return };
+    let (mut cluster, node) = Cluster::start("failover-gap").await;
     let mut replica = cluster.database.replica().unwrap();
     let last_seen = || fs::read(cluster.site.dir.path().join("a/store/last-seen.json")).ok();
     for _ in 0..100 {
@@ -211,10 +211,8 @@ async fn promoting_a_lagging_replica_is_reported() {
 
 #[tokio::test]
 async fn full_database_disk_refuses_changes_and_damages_nothing() {
-    if crate::real_programs::enter_private_mounts().is_err() {
-        return crate::skip("failover-full", "this machine gives no mount namespace");
-    }
-    let Some((cluster, node)) = Cluster::start("failover-full").await else { return };
+    crate::real_programs::enter_private_mounts().unwrap();
+    let (cluster, node) = Cluster::start("failover-full").await;
     let disk = cluster.site.dir.path().join("disk");
     fs::create_dir(&disk).unwrap();
     crate::system::disks::move_to_tmpfs(&disk, "size=1m");
@@ -236,10 +234,8 @@ async fn full_database_disk_refuses_changes_and_damages_nothing() {
 
 #[tokio::test]
 async fn full_disk_under_the_log_loses_nothing_acknowledged() {
-    if crate::real_programs::enter_private_mounts().is_err() {
-        return crate::skip("failover-full-log", "this machine gives no mount namespace");
-    }
-    let Some((mut cluster, node)) = Cluster::start("failover-full-log").await else { return };
+    crate::real_programs::enter_private_mounts().unwrap();
+    let (mut cluster, node) = Cluster::start("failover-full-log").await;
     let (log, before) = (PathBuf::from(cluster.database.file("data/pg_wal")), cluster.opened_windows());
     let restart_database = |cluster: &mut Cluster, while_stopped: &dyn Fn()| {
         let Cluster { database, database_hosts: [host, _], .. } = cluster;
@@ -285,7 +281,7 @@ async fn full_disk_under_the_log_loses_nothing_acknowledged() {
 
 #[tokio::test]
 async fn database_access_gives_no_key_and_no_certificate() {
-    let Some((mut cluster, _)) = Cluster::start("failover-forged").await else { return };
+    let (mut cluster, _) = Cluster::start("failover-forged").await;
     let tables = cluster.database.sql("SELECT tablename FROM pg_tables WHERE schemaname = 'public'").unwrap();
     let dump: String = tables.lines().flat_map(|table| cluster.database.rows(table).unwrap().into_values()).collect();
     assert!(dump.contains("CERTIFICATE REQUEST") && !dump.contains("PRIVATE KEY"));
@@ -345,7 +341,7 @@ async fn database_access_gives_no_key_and_no_certificate() {
 
 #[tokio::test]
 async fn expired_controller_yields_and_relay_bounds_its_disk() {
-    let Some((mut cluster, _)) = Cluster::start("failover-limits").await else { return };
+    let (mut cluster, _) = Cluster::start("failover-limits").await;
     cluster.services.iter_mut().for_each(|service| service.process = None);
     let load = |name| Config::parse(&fs::read_to_string(cluster.site.file(name)).unwrap()).unwrap();
     let (config, notify) =

@@ -26,7 +26,7 @@ pub(super) fn save_script(cluster: &Cluster, text: &str, acknowledged: &mut Vec<
 
 #[tokio::test]
 async fn random_faults_lose_no_change_and_repeat_no_job() {
-    let Some((mut cluster, mut node)) = Cluster::start("failover-soak").await else { return };
+    let (mut cluster, mut node) = Cluster::start("failover-soak").await;
     let (mut replica, mut acknowledged) = (cluster.start_replica(), Vec::new());
     cluster.require_synchronous_commits();
     eventually("synchronous commits", || cluster.status(0).filter(|view| view.is_synchronous));

@@ -14,8 +14,8 @@ use lucia_proto::orders::OrderId;
 use lucia_proto::stacks::files::StackFiles;
 use lucia_proto::test_support::stack_files;
 use lucia_qualification::docker::{DOCKERD, IMPORT_IMAGE};
-use lucia_qualification::node::{Node, NodeSpec, check_node_support, node_root};
-use lucia_qualification::skip;
+use lucia_qualification::node::{Node, NodeSpec, node_root};
+use lucia_qualification::workspace;
 
 pub(super) const DIRECTORY: &str = "/var/lib/lucia/stacks/shop";
 pub(super) const OPTIONS: DeployOptions =
@@ -44,12 +44,8 @@ pub(super) fn is_on_node() -> bool {
         return true;
     }
     let test = std::thread::current().name().unwrap().to_owned();
-    let docker = skip::workspace().join("target/docker-trixie");
-    if check_node_support().is_err() || !docker.join("usr/bin/docker-registry").exists() {
-        skip::record(&test, "it needs container nodes and Docker; run make setup as root").unwrap();
-        return false;
-    }
-    let upper = skip::workspace().join(format!("target/node-tests/{}-stacks", std::process::id()));
+    let docker = workspace().join("target/docker-trixie");
+    let upper = workspace().join(format!("target/node-tests/{}-stacks", std::process::id()));
     let node = Node::boot(NodeSpec {
         helper: program.parent().unwrap().with_file_name("lucia-qualification"),
         name: "web-1".into(),

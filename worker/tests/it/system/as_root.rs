@@ -5,7 +5,7 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
-use nix::unistd::{Gid, Uid, chown, geteuid};
+use nix::unistd::{Gid, Uid, chown};
 
 use crate::site::{RunOutput, Site, command, run_with};
 
@@ -60,14 +60,8 @@ fn assert_owned_by_worker(dir: &Path, verb: &[&str]) {
     }
 }
 
-/// A site as `make install` creates it, with three users. `None` unless this test runs as root.
-fn installed_site(test: &str) -> Option<Site> {
-    if !geteuid().is_root() {
-        let notes = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/test-skips");
-        fs::create_dir_all(&notes).unwrap();
-        fs::write(notes.join(test), format!("{test}: it takes root\n")).unwrap();
-        return None;
-    }
+/// A site as `make install` creates it, with three users.
+fn installed_site() -> Site {
     let site = Site::bare("");
     fs::set_permissions(site.scratch.path(), PermissionsExt::from_mode(0o755)).unwrap();
     let settings = site.path("worker.toml");
@@ -96,7 +90,7 @@ fn installed_site(test: &str) -> Option<Site> {
     fs::create_dir_all(site.path("worker")).unwrap();
     fs::set_permissions(site.path("worker"), PermissionsExt::from_mode(0o700)).unwrap();
     chown_recursive(&site.path("worker"), WORKER, WORKER);
-    Some(site)
+    site
 }
 
 /// The same command by the worker's own user, as systemd, `sudo -u` and `runuser` start it.
@@ -112,7 +106,7 @@ fn run_as_worker(settings: &Path, args: &[&str]) -> RunOutput {
 
 #[test]
 fn root_runs_every_verb_as_the_worker_user() {
-    let Some(site) = installed_site("root_runs_every_verb_as_the_worker_user") else { return };
+    let site = installed_site();
     let (home, settings) = (site.path("worker"), site.path("worker.toml"));
     site.run(&["init"]).exit(0);
     assert_owned_by_worker(&home, &["init"]);
@@ -143,7 +137,7 @@ fn root_runs_every_verb_as_the_worker_user() {
 
 #[test]
 fn root_key_is_moved_out_of_the_workers_reach() {
-    let Some(site) = installed_site("root_key_is_moved_out_of_the_workers_reach") else { return };
+    let site = installed_site();
     site.run(&["init"]).exit(0);
     let (old, new) = (site.path("worker/ca/root.key"), site.path("worker-root-key/root.key"));
     let key = fs::read(&old).unwrap();
@@ -177,7 +171,7 @@ fn root_key_is_moved_out_of_the_workers_reach() {
 
 #[test]
 fn root_cannot_init_without_a_state_directory() {
-    let Some(site) = installed_site("root_cannot_init_without_a_state_directory") else { return };
+    let site = installed_site();
     fs::remove_dir_all(site.path("worker")).unwrap();
     for verb in [&["init"][..], &["status"], &["run"], &["once"]] {
         site.run(verb).expect(1, "systemd-tmpfiles --create");
@@ -188,7 +182,7 @@ fn root_cannot_init_without_a_state_directory() {
 /// For a directory with the wrong owner, the error names both users and does not suggest a chown to the caller.
 #[test]
 fn no_hint_suggests_chown_to_the_caller() {
-    let Some(site) = installed_site("no_hint_suggests_chown_to_the_caller") else { return };
+    let site = installed_site();
     site.run(&["init"]).exit(0);
     chown_recursive(&site.path("worker/ca"), 0, 0);
     fs::set_permissions(site.path("worker/ca"), PermissionsExt::from_mode(0o755)).unwrap();
@@ -202,7 +196,7 @@ fn no_hint_suggests_chown_to_the_caller() {
 /// its own directories, that is reported and blocks nothing else.
 #[test]
 fn movable_or_inaccessible_queues_are_reported() {
-    let Some(site) = installed_site("movable_or_inaccessible_queues_are_reported") else { return };
+    let site = installed_site();
     site.run(&["init"]).exit(0);
     let own = |path: &str, uid| chown(&site.path(path), Some(Uid::from_raw(uid)), None).unwrap();
     site.run(&["once"]).exit(0);

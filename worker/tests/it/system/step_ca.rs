@@ -26,19 +26,6 @@ fn program() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/tools/step-ca")
 }
 
-/// Notes that a test is skipped where step-ca is missing: `make test` counts the note, and it is a failure under CI.
-fn has_step_ca(test: &str) -> bool {
-    let program = program();
-    if program.exists() {
-        return true;
-    }
-    let notes = program.parent().unwrap().parent().unwrap().join("test-skips");
-    std::fs::create_dir_all(&notes).unwrap();
-    std::fs::write(notes.join(test), format!("{test}: step-ca is not built. Fix: install Go, then run make setup\n"))
-        .unwrap();
-    false
-}
-
 #[expect(clippy::disallowed_methods, reason = "tests start a real step-ca; the worker itself starts nothing")]
 fn command() -> Command {
     Command::new(program())
@@ -174,9 +161,6 @@ impl Fleet {
 
 #[test]
 fn real_step_ca_signs_node_endpoint_and_directory_certificates() {
-    if !has_step_ca("worker-step-ca") {
-        return;
-    }
     let mut fleet = Fleet::initialized();
     let nodes = [fleet.request_certificate(1), fleet.request_certificate(2)];
     let names = ["controller.example", "192.0.2.7"].map(|text| EndpointName::parse(text).unwrap());
@@ -208,9 +192,6 @@ fn real_step_ca_signs_node_endpoint_and_directory_certificates() {
 
 #[test]
 fn step_ca_refusal_is_reported_and_nothing_is_stored() {
-    if !has_step_ca("worker-step-ca-refusals") {
-        return;
-    }
     let mut fleet = Fleet::initialized();
     let node = fleet.request_certificate(1);
     for (name, longest, want) in [("nodes", "24h", "403"), ("others", "168h", "401")] {
@@ -268,9 +249,6 @@ fn step_ca_init_validates_inputs_and_discards_root_key() {
 
 #[test]
 fn renewal_takes_a_newer_intermediate_of_step_ca() {
-    if !has_step_ca("worker-step-ca-renewal") {
-        return;
-    }
     let mut fleet = Fleet::initialized();
     let renew = |fleet: &Fleet, ca: &CaKeyPair| {
         fleet.put("issuing.pem", &ca.pem);

@@ -7,11 +7,11 @@ use lucia_people::host_api::NodeView;
 use lucia_proto::node::heartbeat::{DirectoryReport, DirectoryState};
 use lucia_proto::test_support::soak::rounds;
 use lucia_qualification::program::Program;
-use lucia_qualification::skip::{record, workspace};
 use lucia_qualification::wait::wait_every;
+use lucia_qualification::workspace;
 
 use super::Demo;
-use crate::common::{LIST_FILES, Scratch, difference, page_skipped};
+use crate::common::{LIST_FILES, Scratch, difference};
 
 const SSSD_CONF: &str = "/etc/sssd/sssd.conf";
 
@@ -185,28 +185,20 @@ pub(crate) fn check_join_and_leave_without_trace(demo: &Demo) {
     }
 }
 
-/// Here the fleet's CA is a real step-ca, if `make setup` could build it, and Chromium trusts its root.
+/// Here the fleet's CA is a real step-ca, and Chromium trusts its root.
 /// This node keeps the real heartbeat interval.
 #[test]
 fn enrollment_waits_for_the_directory_and_resumes() {
-    if page_skipped("enrollment_waits_for_the_directory_and_resumes") {
-        return;
-    }
     let scratch = Scratch::new("demo-late");
     let helper = Program::Built(env!("CARGO_BIN_EXE_lucia-qualification").into());
     let dir = scratch.0.join("demo");
     let mut command = helper.command();
     command.args(["demo", "--no-quickstart", "--once", "--late-directory", "--dir"]).arg(&dir);
-    let step_ca = workspace().join("target/tools/step-ca");
-    if step_ca.exists() {
-        command.arg("--step-ca").arg(&step_ca);
-    } else {
-        record("demo-with-step-ca", "step-ca is not built. Fix: install Go, then run make setup").unwrap();
-    }
+    command.arg("--step-ca").arg(workspace().join("target/tools/step-ca"));
     let ran = command.output().unwrap();
     let printed = String::from_utf8(ran.stdout).unwrap();
     assert!(ran.status.success(), "{printed}{}", String::from_utf8_lossy(&ran.stderr));
-    assert_eq!(step_ca.exists(), printed.contains("step-ca"), "{printed}");
+    assert!(printed.contains("step-ca"), "{printed}");
     // Expect the worker's reason for waiting, then the directory, then a directory login.
     let reason = |line: &&str| line.contains(" is waiting: ") && line.contains("ldaps://10.73.0.1:1636");
     let reason = printed.lines().find(reason).unwrap_or_else(|| panic!("{printed}"));

@@ -12,12 +12,12 @@ use lucia_proto::base::time::UnixTime;
 use lucia_proto::pki::key::VerificationCode;
 use lucia_proto::test_support::soak::rounds;
 use lucia_qualification::program::{Program, copy_stripped};
-use lucia_qualification::skip::workspace;
 use lucia_qualification::wait::wait_for;
+use lucia_qualification::workspace;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::common::{Scratch, built_program, site_skipped};
+use crate::common::{Scratch, built_program};
 
 mod directory;
 mod scenes;
@@ -92,9 +92,6 @@ impl Drop for Demo {
 
 #[test]
 fn unknown_machine_becomes_a_node_in_one_command() {
-    if site_skipped("unknown_machine_becomes_a_node_in_one_command") {
-        return;
-    }
     let scratch = Scratch::new("demo");
     let mut demo = Demo::run(&scratch.0.join("demo"));
     check_timeline(&demo);
@@ -324,9 +321,6 @@ fn check_managed_run_refusals_in_unit(demo: &Demo) {
 
 #[test]
 fn missing_prerequisite_gives_a_hint_and_touches_nothing() {
-    if site_skipped("missing_prerequisite_gives_a_hint_and_touches_nothing") {
-        return;
-    }
     let scratch = Scratch::new("demo-missing");
     let helper = Program::Built(env!("CARGO_BIN_EXE_lucia-qualification").into());
     let refused = |dir: &str, bin: &Path| {

@@ -8,7 +8,7 @@ use lucia_qualification::peers;
 use lucia_qualification::program::Program;
 use lucia_qualification::quickstart::answer_approval_prompts;
 use lucia_qualification::quickstart::{Lab, Quickstart, first_block};
-use lucia_qualification::skip::{self, workspace};
+use lucia_qualification::workspace;
 
 use crate::common::{Scratch, built_program};
 use crate::fleet::{eventually, ok, sh};
@@ -57,9 +57,6 @@ fn type_second_block(fleet: &Quickstart) {
 fn scenes_play_on_a_fleet_made_with_old_spellings() {
     let helper = built_program("lucia-qualification");
     let programs = helper.parent().unwrap();
-    if let Err(missing) = packages::check_prerequisites(programs).and_then(|()| peers::check_prerequisites()) {
-        return skip::record("scenes", &missing.to_string()).unwrap();
-    }
     assert_eq!(SCENES.iter().filter(|scene| matches!(scene.stage, Stage::Directory)).count(), 1);
     for suite in rounds(vec![Suite::Trixie], vec![Suite::Trixie, Suite::Bookworm]) {
         let (scratch, screen) = (Scratch::new("scenes"), Timeline::stderr());

@@ -6,7 +6,7 @@ use lucia_qualification::demo::timeline::Actor;
 use lucia_qualification::packages::Suite;
 use lucia_qualification::program::Program;
 use lucia_qualification::quickstart::{Quickstart, SAMPLE_RELEASES, first_block};
-use lucia_qualification::skip::{self, workspace};
+use lucia_qualification::workspace;
 
 use super::reader::{block, owner, root};
 use crate::fleet::{eventually, in_a_lab, make_owner_keys_cheap_to_unlock, ok, sh};

@@ -8,7 +8,6 @@ use lucia_qualification::node::Node;
 use lucia_qualification::packages::Suite;
 use lucia_qualification::peers::{self, API_KEY, PASSWORD, PeerProcess, Peers};
 use lucia_qualification::quickstart::Quickstart;
-use lucia_qualification::skip;
 use lucia_qualification::wait::wait_every;
 use serde_json::json;
 
@@ -202,9 +201,6 @@ fn move_to_another_host(fleet: &Quickstart) {
 
 #[test]
 fn guides_lead_to_alerts_records_and_reservations() {
-    if let Err(missing) = peers::check_prerequisites() {
-        return skip::record(TEST, &missing.to_string()).unwrap();
-    }
     after_the_readme(TEST, Suite::Bookworm, 1, |_, fleet| {
         let peers = ok(Peers::new(Some(&fleet.site)));
         let (ntfy, (adguard, port)) = (ok(peers.ntfy()), ok(peers.adguard()));

@@ -6,15 +6,14 @@ use std::path::Path;
 use lucia_qualification::backup::{fill_in_block, finish_review, reconnect, set_up_backups, start_review};
 use lucia_qualification::demo::scenes::restore::replace_host;
 use lucia_qualification::demo::timeline::Actor;
-use lucia_qualification::docker::{COMPOSE_PLUGIN, install_compose};
+use lucia_qualification::docker::{self, COMPOSE_PLUGIN, install_compose};
 use lucia_qualification::node::Node;
 use lucia_qualification::packages::{self, Suite};
 use lucia_qualification::program::Program;
 use lucia_qualification::quickstart::{Lab, Quickstart, first_block};
-use lucia_qualification::skip::{self, workspace};
+use lucia_qualification::workspace;
 
 use crate::common::{Scratch, built_program};
-use crate::docker;
 use crate::fleet::{assert_exit, eventually, ok, sh, shell_block};
 
 const COMPOSE: &str = "docker compose -f /etc/lucia/container/compose.yaml";
@@ -29,14 +28,7 @@ fn assert_script_runs(fleet: &Quickstart) {
 #[test]
 fn compose_runs_the_controller_beside_a_host_worker() {
     let (test, helper) = ("compose", built_program("lucia-qualification"));
-    let (base, plugin) =
-        (workspace().join("target/image-base"), workspace().join("target/docker-trixie").join(COMPOSE_PLUGIN));
-    if let Err(missing) = packages::check_prerequisites(helper.parent().unwrap()) {
-        return skip::record(test, &missing.to_string()).unwrap();
-    }
-    if !base.with_extension("recipe").exists() || !plugin.exists() {
-        return skip::record(test, "Docker Compose or the image's base is missing; run make setup").unwrap();
-    }
+    let base = workspace().join("target/image-base");
     let (scratch, repository) = (Scratch::new(test), ok(packages::repository(helper.parent().unwrap())));
     let image = scratch.0.join("image.tar");
     let mut script = Program::Built(workspace().join("debian/image.sh")).command();
@@ -46,9 +38,7 @@ fn compose_runs_the_controller_beside_a_host_worker() {
 
     let lab = ok(Lab::new(&helper, &scratch.0, &repository));
     let mut fleet = ok(Quickstart::boot(&lab, Suite::Trixie, 1));
-    if !docker::install(&fleet.site, test) {
-        return;
-    }
+    docker::install(&fleet.site).unwrap();
     add_compose_and_image(&fleet.site, &image);
     let readme = ok(first_block("README.md")).into_iter().skip_while(|(who, _)| matches!(who, Actor::Operator));
     // The first block is "container.md#set-up-the-site".
@@ -105,7 +95,7 @@ fn power_cycle_site(fleet: &mut Quickstart) {
 }
 
 fn add_compose_and_image(host: &Node, image: &Path) {
-    assert!(install_compose(host).unwrap());
+    install_compose(host).unwrap();
     fs::copy(image, host.root().join("srv/lucia-controller.tar")).unwrap();
 }
 
@@ -113,7 +103,7 @@ fn restore_on_a_new_host(lab: &Lab, fleet: &mut Quickstart, image: &Path) {
     let list_ids = "id -u lucia-controller; id -u lucia-worker; getent group lucia-enrollment | cut -d: -f3";
     let old_ids = sh(&fleet.site, list_ids);
     ok(replace_host(lab, fleet));
-    assert!(lucia_qualification::docker::install(&fleet.site).unwrap());
+    docker::install(&fleet.site).unwrap();
     add_compose_and_image(&fleet.site, image);
     let commands = ok(fill_in_block(fleet, "container.md#restore-on-a-new-host"));
     let unfinished_review = ok(start_review(&fleet.site, &commands));

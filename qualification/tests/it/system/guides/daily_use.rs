@@ -167,12 +167,11 @@ fn work_in_waves(_: &Lab, fleet: &mut Quickstart) {
 fn read_logs(_: &Lab, fleet: &mut Quickstart) {
     let (alice, server) = (owner(fleet), &fleet.servers["web-1"]);
     block("logs.md#find-what-has-failed").run(alice);
-    if docker::install(server, "guide-to-logs") {
-        eventually(server, "tar -C /usr -c bin/busybox | docker import - tiny");
-        sh(server, "docker run -d --network none --name shop tiny /bin/busybox echo open");
-        assert!(block("logs.md#read-a-log").run(alice).contains("listening"));
-        sh(server, "systemctl stop docker");
-    }
+    docker::install(server).unwrap();
+    eventually(server, "tar -C /usr -c bin/busybox | docker import - tiny");
+    sh(server, "docker run -d --network none --name shop tiny /bin/busybox echo open");
+    assert!(block("logs.md#read-a-log").run(alice).contains("listening"));
+    sh(server, "systemctl stop docker");
     let mut follow = block("logs.md#follow-a-log");
     follow.follow_next(alice, "listening");
     follow.follow_next(alice, "listening");

@@ -8,7 +8,6 @@ use lucia_qualification::guide::block_text;
 use lucia_qualification::node::Node;
 use lucia_qualification::packages::Suite;
 use lucia_qualification::quickstart::Quickstart;
-use lucia_qualification::skip;
 
 use super::reader::{block, lend_program, owner, remove_name_server, root, shorten_heartbeats};
 use super::site_life::add_newer_repository;
@@ -30,9 +29,6 @@ const SETTINGS: &str = "/etc/lucia/controller.toml";
 
 #[test]
 fn guide_for_a_standby_works_as_written() {
-    if let Err(missing) = find_postgres() {
-        return skip::record("high-availability", &missing.to_string()).unwrap();
-    }
     after_the_readme("high-availability", Suite::Bookworm, 2, |lab, fleet| {
         assert_relay_is_off(&fleet.site);
         for server in fleet.servers.values() {

@@ -2,11 +2,11 @@
 
 use std::fs;
 
+use lucia_qualification::cloud_init;
 use lucia_qualification::guide::block_text;
 use lucia_qualification::node::{self, Node};
 use lucia_qualification::packages::Suite;
 use lucia_qualification::quickstart::{Lab, Quickstart, URL};
-use lucia_qualification::{cloud_init, skip};
 
 use super::reader::{Chapter, block, follow_chapters, lend_program, owner, remove_name_server, root};
 use crate::fleet::{after_the_readme, assert_exit, eventually, ok, sh};
@@ -17,9 +17,6 @@ const CHAPTERS: &[Chapter] =
 
 #[test]
 fn other_tools_work_as_the_guides_say() {
-    if !node::unpacked_tools().join("usr/bin/ansible").exists() {
-        return skip::record(TEST, "Ansible and Prometheus are missing; run make setup").unwrap();
-    }
     after_the_readme(TEST, Suite::Trixie, 1, |lab, fleet| {
         fleet.servers.insert("web-2".to_owned(), ok(lab.boot("web-2", 20, Suite::Trixie)));
         let alice = owner(fleet);

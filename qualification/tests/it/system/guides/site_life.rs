@@ -5,8 +5,8 @@ use lucia_qualification::node::Node;
 use lucia_qualification::packages::{self, Suite};
 use lucia_qualification::program::Program;
 use lucia_qualification::quickstart::{Lab, Quickstart};
-use lucia_qualification::skip::workspace;
 use lucia_qualification::terminal::Terminal;
+use lucia_qualification::workspace;
 
 use super::people::{FINGERPRINT_PROMPT, start_login};
 use super::reader::{

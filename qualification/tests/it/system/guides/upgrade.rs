@@ -5,7 +5,7 @@ use lucia_qualification::demo::timeline::Actor;
 use lucia_qualification::docker::{IMPORT_IMAGE, install_compose};
 use lucia_qualification::packages::{self, Suite};
 use lucia_qualification::quickstart::{Lab, Quickstart, SAMPLE_RELEASES, first_block};
-use lucia_qualification::skip::{self, workspace};
+use lucia_qualification::workspace;
 
 use super::reader::{block, owner, root};
 use super::site_life::on_host;

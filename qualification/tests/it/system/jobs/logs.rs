@@ -2,12 +2,12 @@
 
 use std::fs;
 
+use lucia_qualification::docker;
 use lucia_qualification::node::Node;
 use lucia_qualification::quickstart::Quickstart;
 use lucia_qualification::terminal::Terminal;
 
 use super::owner::on_both_suites;
-use crate::docker;
 use crate::fleet::{eventually, ok, sh};
 
 const RUN: &str = "docker run -d --network none --stop-timeout 0";
@@ -85,9 +85,7 @@ fn check_journal_logs(fleet: &Quickstart, server: &Node) {
 
 fn check_container_logs(fleet: &Quickstart, server: &Node) {
     assert!(!luciactl_output(fleet, "services web-1").to_lowercase().contains("container"));
-    if !docker::install(server, "container-logs") {
-        return;
-    }
+    docker::install(server).unwrap();
     eventually(server, "tar -C /usr -c bin/busybox | docker import - tiny || ! journalctl -u docker -n 20");
     let run = |options: &str, script: &str| sh(server, &format!("{RUN} {options} tiny /bin/busybox sh -c '{script}'"));
 

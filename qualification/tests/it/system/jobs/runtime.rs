@@ -5,16 +5,15 @@
 use std::fs;
 use std::time::Duration;
 
-use lucia_qualification::docker::COMPOSE_PLUGIN;
+use lucia_qualification::docker::{self, COMPOSE_PLUGIN};
 use lucia_qualification::node::Node;
 use lucia_qualification::quickstart::Quickstart;
-use lucia_qualification::skip;
 use lucia_qualification::wait::wait_every;
+use lucia_qualification::workspace;
 use serde_json::Value;
 
 use super::owner::{assert_ends, on_both_suites, order};
 use super::updates::publish_packages;
-use crate::docker;
 use crate::fleet::{eventually, sh, shell_block};
 
 const DOCKER_PACKAGE: &str = "POSTINST='mv /srv/dockerd /usr/bin; systemctl restart docker
@@ -67,15 +66,10 @@ fn install(fleet: &Quickstart, options: &str) -> String {
 
 fn check_installation(fleet: &Quickstart, server: &Node) -> bool {
     wait_for_runtime(fleet, "NotInstalled", [false, false]);
-    if !docker::install(server, "runtime") {
-        return false;
-    }
+    docker::install(server).unwrap();
     wait_for_runtime(fleet, "Failed", [true, false]);
-    fs::copy(
-        skip::workspace().join("target/docker-trixie").join(COMPOSE_PLUGIN),
-        server.root().join("srv/docker-compose"),
-    )
-    .unwrap();
+    fs::copy(workspace().join("target/docker-trixie").join(COMPOSE_PLUGIN), server.root().join("srv/docker-compose"))
+        .unwrap();
     // The engine is uninstalled, but its unit stays for the package to start.
     sh(
         server,

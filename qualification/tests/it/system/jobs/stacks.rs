@@ -7,14 +7,13 @@ use lucia_people::stacks::NodeStacks;
 use lucia_proto::stacks::status::{MountState, ServiceState, StackState, StackStatus};
 use lucia_proto::test_support::soak::{random_below, rounds};
 use lucia_qualification::backup::{fill_in_block, finish_review, reconnect, set_up_backups, start_review};
-use lucia_qualification::docker::{IMPORT_IMAGE, install_compose};
+use lucia_qualification::docker::{self, IMPORT_IMAGE, install_compose};
 use lucia_qualification::node::Node;
 use lucia_qualification::quickstart::Quickstart;
 use lucia_qualification::wait::wait_every;
 
 use super::kills::{AGENT, JOB, kill, restart_fast};
 use super::owner::{assert_ends, describe_end, luciactl_line, on_both_suites, order, results};
-use crate::docker;
 use crate::fleet::{assert_exit, eventually, sh, shell_block};
 
 const DIRECTORY: &str = "/var/lib/lucia/stacks/shop";
@@ -113,10 +112,8 @@ fn assert_serves(server: &Node, version: &str) {
 }
 
 fn prepare_node(fleet: &Quickstart, server: &Node) -> bool {
-    if !docker::install(server, "stacks") {
-        return false;
-    }
-    assert!(install_compose(server).unwrap());
+    docker::install(server).unwrap();
+    install_compose(server).unwrap();
     sh(server, IMPORT_IMAGE);
     sh(server, SHORTEN_DELAYS);
     eventually(&fleet.site, "luciactl --json nodes show web-1 | grep composeVersion");

@@ -7,7 +7,7 @@ use fleet::{NEWER, Versions, sh};
 use lucia_qualification::node::Node;
 use lucia_qualification::packages::{self, Suite};
 use lucia_qualification::program::Program;
-use lucia_qualification::skip::{self, workspace};
+use lucia_qualification::workspace;
 
 use crate::common::{Scratch, built_program};
 
@@ -19,13 +19,9 @@ fn programs() -> PathBuf {
     built_program("luciactl").parent().unwrap().to_owned()
 }
 
-/// Returns `None` and records a skip if packages cannot be tested.
-fn versions(test: &str) -> Option<Versions> {
-    packages::check_prerequisites(&programs())
-        .map_err(|missing| skip::record(test, &missing.to_string()).unwrap())
-        .ok()?;
+fn versions() -> Versions {
     let present = packages::repository(&programs()).unwrap();
-    Some(Versions { present, newer: packages::repository_as(&programs(), NEWER).unwrap() })
+    Versions { present, newer: packages::repository_as(&programs(), NEWER).unwrap() }
 }
 
 /// Runs bash in a scratch directory, with `$1` as given and the source at `$source`.
@@ -39,19 +35,19 @@ fn on_host(scratch: &Scratch, argument: &Path, script: &str) {
 
 #[test]
 fn a_fleet_survives_upgrade_removal_and_purge() {
-    let Some(versions) = versions("a_fleet_survives_upgrade_removal_and_purge") else { return };
+    let versions = versions();
     stories::check_lifecycle(&versions, [Suite::Bookworm, Suite::Trixie]);
 }
 
 #[test]
 fn each_package_alone_is_inert_and_leaves_no_trace() {
-    let Some(versions) = versions("each_package_alone_is_inert_and_leaves_no_trace") else { return };
+    let versions = versions();
     stories::check_no_trace(&versions, Suite::Trixie);
 }
 
 #[test]
 fn owner_of_the_copied_repository_cannot_become_root() {
-    let Some(versions) = versions("owner_of_the_copied_repository_cannot_become_root") else { return };
+    let versions = versions();
     let scratch = Scratch::new("copied");
     let node = Node::boot(versions.bare_spec(scratch.spec("bare"), Suite::Trixie)).unwrap();
     sh(&node, "cp -r /srv/lucia /srv/copy; chown -R nobody /srv/copy; sh /srv/copy/add-repository");
@@ -70,7 +66,7 @@ fn owner_of_the_copied_repository_cannot_become_root() {
 
 #[test]
 fn make_install_and_the_packages_lay_the_same_tree() {
-    let Some(versions) = versions("make_install_and_the_packages_lay_the_same_tree") else { return };
+    let versions = versions();
     let script = r#"umask 022
         for deb in "$1"/*.deb; do dpkg-deb -x "$deb" packaged; done
         mkdir programs
@@ -89,7 +85,7 @@ fn make_install_and_the_packages_lay_the_same_tree() {
 #[test]
 fn apt_installs_a_release_signed_with_the_given_key() {
     let test = "apt_installs_a_release_signed_with_the_given_key";
-    let Some(versions) = versions(test) else { return };
+    let versions = versions();
     let script = r#"version=$("$source/debian/version.sh")
         "$source/debian/version.sh" "v$version"
         fails() { if "$@"; then exit 1; fi; }
@@ -159,7 +155,7 @@ fn the_packages_have_the_version_of_the_programs() {
 
 #[test]
 fn release_archive_has_the_files_of_the_package() {
-    let Some(versions) = versions("release_archive_has_the_files_of_the_package") else { return };
+    let versions = versions();
     let scratch = Scratch::new("archive");
     on_host(
         &scratch,

@@ -9,8 +9,8 @@ use lucia_proto::base::time::UnixTime;
 use lucia_qualification::network::Network;
 use lucia_qualification::node::Node;
 use lucia_qualification::packages::Suite::{Bookworm, Trixie};
-use lucia_qualification::skip::workspace;
 use lucia_qualification::wait::wait_every;
+use lucia_qualification::workspace;
 
 use crate::common::Scratch;
 

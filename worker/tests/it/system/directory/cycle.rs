@@ -28,7 +28,7 @@ fn request_waits_for_directory_then_gets_working_password() {
     let text = controller.settings(&state, "admission = \"journal\"");
     let mut config: Config = Settings::parse(&text).unwrap().validate_and_resolve().unwrap();
     create_fleet(&config, now).unwrap();
-    let Some(mut slapd) = slapd::start("worker-directory-turn", now, Some(&state)) else { return };
+    let mut slapd = Slapd::start(now, Some(&state));
     slapd.with_services();
     let path = state.join(PASSWORD_FILE);
     std::fs::write(&path, ADMIN_PASSWORD).unwrap();

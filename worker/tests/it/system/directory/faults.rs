@@ -29,20 +29,20 @@ struct Site {
 
 impl Site {
     /// A fleet with a directory that is prepared.
-    fn start(test: &str) -> Option<(Self, Slapd)> {
+    fn start() -> (Self, Slapd) {
         let (now, scratch) = (now(), Scratch::new());
         let controller = FakeController::new(&scratch.path().join("controller"), now);
         let state = scratch.path().join("worker");
         let text = controller.settings(&state, "admission = \"journal\"");
         let mut config: Config = Settings::parse(&text).unwrap().validate_and_resolve().unwrap();
         create_fleet(&config, now).unwrap();
-        let slapd = slapd::start(test, now, Some(&state))?;
+        let slapd = Slapd::start(now, Some(&state));
         slapd.with_services();
         let path = state.join(PASSWORD_FILE);
         std::fs::write(&path, ADMIN_PASSWORD).unwrap();
         std::fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(0o600)).unwrap();
         config.directory = Some(slapd.site(&slapd.uri()));
-        Some((Self { scratch, controller, config, now }, slapd))
+        (Self { scratch, controller, config, now }, slapd)
     }
 
     fn request_certificate(&mut self, number: u8) -> TestNode {
@@ -78,7 +78,7 @@ fn copy(from: &Path, to: &Path) {
 
 #[test]
 fn reader_missing_after_backup_restore_is_recreated() {
-    let Some((mut site, mut slapd)) = Site::start("worker-directory-backup") else { return };
+    let (mut site, mut slapd) = Site::start();
     let backup = Scratch::new();
     slapd.stop();
     copy(&slapd.database(), backup.path());
@@ -99,7 +99,7 @@ fn reader_missing_after_backup_restore_is_recreated() {
 
 #[test]
 fn a_full_directory_is_waited_out() {
-    let Some((mut site, slapd)) = Site::start("worker-directory-full") else { return };
+    let (mut site, slapd) = Site::start();
     // Entries until there is no room for another one.
     let ldap = slapd.ldap();
     let filler: String = "x".repeat(30_000);
@@ -143,7 +143,7 @@ fn a_full_directory_is_waited_out() {
 
 #[test]
 fn crash_around_directory_write_leaves_one_working_reader() {
-    let Some((mut site, slapd)) = Site::start("worker-directory-crash") else { return };
+    let (mut site, slapd) = Site::start();
     let node = site.request_certificate(1);
     // Between the directory's write and the CA, after the CA, between receipt, ledger and answer.
     for nth in 0..12 {
@@ -168,7 +168,7 @@ fn crash_around_directory_write_leaves_one_working_reader() {
 
 #[test]
 fn reader_of_unanswered_node_is_deleted_on_removal() {
-    let Some((mut site, slapd)) = Site::start("worker-directory-orphan") else { return };
+    let (mut site, slapd) = Site::start();
     let node = site.request_certificate(1);
     // Dead right after the directory was written.
     let plan = decide_with(
@@ -204,7 +204,7 @@ fn wait_for_exit(mut child: std::process::Child) -> Option<i32> {
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the real binary, to be killed")]
 fn killed_worker_leaves_one_reader_and_one_leaf() {
-    let Some((mut site, slapd)) = Site::start("worker-directory-kill") else { return };
+    let (mut site, slapd) = Site::start();
     let more = format!("admission = \"journal\"\n[directory]\nkind = \"ldap\"\nuri = {:?}", slapd.uri());
     let config = site.scratch.path().join("worker.toml");
     std::fs::write(&config, site.controller.settings(&site.scratch.path().join("worker"), &more)).unwrap();

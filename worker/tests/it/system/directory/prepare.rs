@@ -51,7 +51,7 @@ fn rules(slapd: &Slapd) -> Vec<String> {
 
 #[test]
 fn prepare_is_idempotent() {
-    let Some(slapd) = slapd::start("worker-directory-prepare", now(), None) else { return };
+    let slapd = Slapd::start(now(), None);
     let home = home(&slapd);
     let before = rules(&slapd);
     let looked = run_prepare(&slapd, &home, true).unwrap();
@@ -70,7 +70,7 @@ fn prepare_is_idempotent() {
 
 #[test]
 fn a_reader_reads_accounts_and_no_password_and_writes_nothing() {
-    let Some(slapd) = slapd::start("worker-directory-reader", now(), None) else { return };
+    let slapd = Slapd::start(now(), None);
     let home = home(&slapd);
     run_prepare(&slapd, &home, false).unwrap();
     let (node, new) = (TestNode::new(7), NewPassword::generate().unwrap());
@@ -107,7 +107,7 @@ fn a_reader_reads_accounts_and_no_password_and_writes_nothing() {
 
 #[test]
 fn drifted_rules_are_left_untouched() {
-    let Some(slapd) = slapd::start("worker-directory-drift", now(), None) else { return };
+    let slapd = Slapd::start(now(), None);
     let home = home(&slapd);
     let strange = "{0}to * by dn.regex=\"^uid=node-.*$\" write by * break".to_owned();
     let add = async |session: &mut LdapSession| {
@@ -124,7 +124,7 @@ fn drifted_rules_are_left_untouched() {
 
 #[test]
 fn secret_attributes_are_reported_and_can_be_denied() {
-    let Some(slapd) = slapd::start("worker-directory-secrets", now(), None) else { return };
+    let slapd = Slapd::start(now(), None);
     let home = home(&slapd);
     let notes_of = |report: &Report| {
         report
@@ -189,7 +189,7 @@ fn secret_attributes_are_reported_and_can_be_denied() {
 
 #[test]
 fn no_cn_config_for_the_caller_is_reported_as_such() {
-    let Some(slapd) = slapd::start("worker-directory-no-config", now(), None) else { return };
+    let slapd = Slapd::start(now(), None);
     let home = home(&slapd);
     let stranger = "cn=admin,dc=lucia,dc=home,dc=arpa";
     slapd.write_secret("directory-config.password", slapd::ADMIN_PASSWORD);
@@ -210,7 +210,7 @@ fn no_cn_config_for_the_caller_is_reported_as_such() {
 
 #[test]
 fn root_prepares_it_by_the_socket_without_a_password() {
-    let Some(slapd) = slapd::start("worker-directory-socket", now(), None) else { return };
+    let slapd = Slapd::start(now(), None);
     let home = home(&slapd);
     std::fs::remove_file(slapd.worker.path().join("directory-config.password")).unwrap();
     let by_socket = |path: &std::path::Path| {
@@ -234,13 +234,7 @@ fn prepare_as_root_leaves_no_root_owned_files() {
     use nix::unistd::{Gid, Uid, chown, geteuid};
     use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 
-    let Some(slapd) = slapd::start("worker-directory-root", now(), None) else { return };
-    if !geteuid().is_root() {
-        let notes = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/test-skips");
-        std::fs::create_dir_all(&notes).unwrap();
-        std::fs::write(notes.join("worker-directory-root"), "worker-directory-root: it takes root\n").unwrap();
-        return;
-    }
+    let slapd = Slapd::start(now(), None);
     let home = home(&slapd);
     let state = home.dir.path().to_owned();
     std::fs::write(state.join("ca/root.pem"), slapd.root.pem()).unwrap();

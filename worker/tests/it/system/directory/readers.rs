@@ -29,7 +29,7 @@ fn binds(slapd: &Slapd, node: &TestNode, password: &NewPassword) -> Result<(), D
 
 #[test]
 fn both_passwords_work_while_one_follows_the_other() {
-    let Some(slapd) = slapd::start("worker-directory-rotation", now(), None) else { return };
+    let slapd = Slapd::start(now(), None);
     let (node, other) = (TestNode::new(7), TestNode::new(8));
     let [one, two, three] = [(); 3].map(|()| NewPassword::generate().unwrap());
     let nowhere = slapd.ldap().upsert_reader(&node.node_id, &[&one.stored]);
@@ -60,7 +60,7 @@ fn both_passwords_work_while_one_follows_the_other() {
 
 #[test]
 fn directory_needs_the_right_server_and_a_password() {
-    let Some(slapd) = slapd::start("worker-directory-server", now(), None) else { return };
+    let slapd = Slapd::start(now(), None);
     slapd.with_services();
     let other_root = Root::from_pem(&generate_root_ca(now()).unwrap().pem).unwrap();
     let good = slapd.uri();
@@ -128,7 +128,7 @@ fn as_writer(slapd: &Slapd) -> Ldap {
 
 #[test]
 fn readers_beyond_slapd_size_limit_are_all_scanned() {
-    let Some(slapd) = slapd::start("worker-directory-many", now(), None) else { return };
+    let slapd = Slapd::start(now(), None);
     let (base, ldap) = ("dc=lucia,dc=home,dc=arpa".parse().unwrap(), as_writer(&slapd));
     let nodes: Vec<NodeId> = (0..MANY).map(|number| format!("{number:032x}").parse().unwrap()).collect();
     let password = NewPassword::generate().unwrap().stored;
@@ -172,7 +172,7 @@ fn readers_beyond_slapd_size_limit_are_all_scanned() {
 
 #[test]
 fn a_directory_that_takes_seconds_is_reported() {
-    let Some(slapd) = slapd::start("worker-directory-slow", now(), None) else { return };
+    let slapd = Slapd::start(now(), None);
     slapd.with_services();
     let mut config = slapd.config();
     config.directory = Some(slapd.site(&slapd.uri()));

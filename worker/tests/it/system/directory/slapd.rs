@@ -5,7 +5,6 @@ use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use ldap3::Scope;
 use lucia_proto::base::limits::LEAF_LIFETIME;
@@ -29,9 +28,6 @@ const NOBODY: u32 = 65534;
 /// Maximum database size, in bytes.
 const DATABASE_MAX: u32 = 1 << 20;
 pub(crate) const ADMIN_PASSWORD: &str = "a password of the administrator";
-/// Held while a server runs. Several at once on a small machine would exceed the worker's timeouts and race for free
-/// ports. Under nextest, the group `slapd` does this.
-static ALONE: Mutex<()> = Mutex::new(());
 /// Start attempts; one fails if another process takes its port first.
 const STARTS: usize = 5;
 const CONFIG_PASSWORD: &str = "another for cn=config";
@@ -78,18 +74,7 @@ pub(crate) struct Slapd {
     pub(crate) port: u16,
     /// The same server's port without TLS.
     pub(crate) plain_port: u16,
-    _alone: MutexGuard<'static, ()>,
-}
-
-/// Starts a server, or notes that `test` is skipped: `make test` counts the note, and it is a failure under CI.
-pub(crate) fn start(test: &str, now: UnixTime, state: Option<&Path>) -> Option<Slapd> {
-    if PROGRAMS.iter().all(|program| Path::new(program).exists()) {
-        return Some(Slapd::start(now, state));
-    }
-    let notes = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/test-skips");
-    std::fs::create_dir_all(&notes).unwrap();
-    std::fs::write(notes.join(test), format!("{test}: slapd is not installed. Fix: make setup\n")).unwrap();
-    None
+    _alone: std::fs::File,
 }
 
 #[expect(clippy::disallowed_methods, reason = "tests start a real server; the worker itself starts nothing")]
@@ -112,8 +97,10 @@ fn run(program: &str, args: &[&str]) {
 }
 
 impl Slapd {
-    fn start(now: UnixTime, state: Option<&Path>) -> Self {
-        let alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
+    pub(crate) fn start(now: UnixTime, state: Option<&Path>) -> Self {
+        let alone = std::fs::File::open(env!("CARGO_BIN_EXE_lucia-enrollment-worker")).unwrap();
+        #[expect(clippy::disallowed_methods, reason = "several servers at once would exceed the worker's timeouts")]
+        alone.lock().unwrap();
         let (files, worker) = (Scratch::new(), Scratch::new());
         let (root_pem, ca) = match state {
             // Use the fleet in this state directory.

@@ -4,7 +4,6 @@ use lucia_controller::failover::{Destination, move_store};
 use lucia_controller::store::discard;
 use lucia_tests::postgres::PostgresServer;
 
-use super::has_postgres;
 use crate::world::{SEEDS, World};
 
 const ID_MAX: usize = 256;
@@ -12,9 +11,6 @@ const ROW_MAX: usize = 16 << 20;
 
 #[tokio::test(start_paused = true)]
 async fn move_refuses_large_rows_and_leaves_out_long_ids() {
-    if !has_postgres("database-moves") {
-        return;
-    }
     let (world, unused) = (World::new(SEEDS[0]), PostgresServer::create().unwrap());
     let (longest, too_long) = ("a".repeat(ID_MAX), "b".repeat(ID_MAX + 1));
     let in_sqlite: fn(usize) -> String = |size| format!("CAST(printf('%.*c', {size}, 'x') AS BLOB)");
@@ -43,9 +39,6 @@ async fn move_refuses_large_rows_and_leaves_out_long_ids() {
 
 #[tokio::test(start_paused = true)]
 async fn move_does_not_finish_a_restore() {
-    if !has_postgres("database-move-restored") {
-        return;
-    }
     let (world, restored_at) = (World::new(SEEDS[0]), "2026-01-01T00:00:00Z");
     world.kill_controller().await;
     let body = format!("json_set(CAST(body AS TEXT), '$.restoredAt', '{restored_at}')");

@@ -40,18 +40,6 @@ fn program() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/schemathesis/bin/schemathesis")
 }
 
-/// Whether it is installed. If not, records the test as skipped, which `make test` counts and CI treats as a failure.
-fn is_installed(test: &str) -> bool {
-    if program().is_file() {
-        return true;
-    }
-    let notes = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/test-skips");
-    std::fs::create_dir_all(&notes).unwrap();
-    let note = format!("{test}: there is no schemathesis in target/. Run `make setup`, with python3-venv and PyPI\n");
-    std::fs::write(notes.join(test), note).unwrap();
-    false
-}
-
 struct Forwarder<'a> {
     site: &'a Site,
     world: &'a OrderWorld,
@@ -284,9 +272,6 @@ fn drafted(site: &Site, world: &OrderWorld, node: &Machine) -> String {
 
 #[test]
 fn schemathesis_finds_no_answer_that_is_not_described() {
-    if !is_installed("schemathesis_finds_no_answer_that_is_not_described") {
-        return;
-    }
     let (site, world) = site_with_owners();
     let node = Machine::managed(&site, 1);
     let waiting: Vec<Machine> = (10..14).map(Machine::new).collect();

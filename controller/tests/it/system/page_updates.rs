@@ -16,7 +16,6 @@ use lucia_proto::owners::policy::{OrderPolicy, Rule};
 use lucia_proto::test_support::OrderWorld;
 use serde_json::{Value, json};
 
-use crate::axe::{findings_now, load_axe};
 use crate::machine::Machine;
 use crate::owners::{call, site_with_owners};
 use crate::page_jobs::{HOSTILE, START, hostile_output, report, take_screenshots};
@@ -24,7 +23,8 @@ use crate::page_orders::{element_text, sign};
 use crate::sign_in::{add_passkey, cookie, sign_in_with_passkey};
 use crate::site::Site;
 use crate::slow::wait_until;
-use crate::webdriver::{self, Browser};
+use crate::system::axe::{findings_now, load_axe};
+use crate::webdriver::Browser;
 
 /// A fleet with alice signed in.
 struct UpdatesSite {
@@ -35,13 +35,13 @@ struct UpdatesSite {
 }
 
 impl UpdatesSite {
-    fn new(test: &str) -> Option<Self> {
-        let axe = load_axe(test).filter(|_| webdriver::is_available(test))?;
+    fn new() -> Self {
+        let axe = load_axe();
         let (site, world) = site_with_owners();
         add_passkey(&site, 71, &world.alice);
         let browser = Browser::new(&site);
         browser.set_session_cookie(&cookie(&sign_in_with_passkey(&site, 71)));
-        Some(Self { browser, site, world, axe })
+        Self { browser, site, world, axe }
     }
 
     /// A heartbeat with so many security updates. Returns the order in the reply.
@@ -105,9 +105,7 @@ impl UpdatesSite {
 
 #[test]
 fn updates_are_checked_and_installed_in_waves_until_one_fails() {
-    let Some(updates_site) = UpdatesSite::new("updates_are_checked_and_installed_in_waves_until_one_fails") else {
-        return;
-    };
+    let updates_site = UpdatesSite::new();
     let UpdatesSite { site, browser, .. } = &updates_site;
     let [other, third, second, first] = [0, 1, 2, 3].map(|security: u8| {
         let node = Machine::managed(site, security + 1);
@@ -195,9 +193,7 @@ fn updates_are_checked_and_installed_in_waves_until_one_fails() {
 
 #[test]
 fn a_failed_update_check_needs_attention_until_a_check_succeeds() {
-    let Some(updates_site) = UpdatesSite::new("a_failed_update_check_needs_attention_until_a_check_succeeds") else {
-        return;
-    };
+    let updates_site = UpdatesSite::new();
     let (browser, site, node) = (&updates_site.browser, &updates_site.site, &Machine::managed(&updates_site.site, 1));
     let mut beat = json!(node.heartbeat_report());
     beat["updates"] = json!({"state": "Failed", "count": 0, "securityCount": 0, "restartRequired": false,
@@ -220,7 +216,7 @@ fn a_failed_update_check_needs_attention_until_a_check_succeeds() {
 
 #[test]
 fn container_log_is_followed_escaped_ordered_and_bounded() {
-    let Some(updates_site) = UpdatesSite::new("container_log_is_followed_escaped_ordered_and_bounded") else { return };
+    let updates_site = UpdatesSite::new();
     let (browser, node) = (&updates_site.browser, &Machine::managed(&updates_site.site, 1));
     updates_site.beat(node, 1, &[]);
     browser.go(&format!("/servers/{}?days=30", node.id()));
@@ -266,7 +262,7 @@ fn container_log_is_followed_escaped_ordered_and_bounded() {
 
 #[test]
 fn updates_are_listed_by_package() {
-    let Some(updates_site) = UpdatesSite::new("updates_are_listed_by_package") else { return };
+    let updates_site = UpdatesSite::new();
     let browser = &updates_site.browser;
     for number in 1..=5 {
         updates_site.beat(&Machine::managed(&updates_site.site, number), u32::from(number == 2), &[]);
@@ -282,7 +278,7 @@ fn updates_are_listed_by_package() {
 
 #[test]
 fn logs_open_on_the_journal_and_list_its_units() {
-    let Some(updates_site) = UpdatesSite::new("logs_open_on_the_journal_and_list_its_units") else { return };
+    let updates_site = UpdatesSite::new();
     let (browser, node) = (&updates_site.browser, &Machine::managed(&updates_site.site, 1));
     updates_site.beat(node, 1, &[]);
     let log = || {

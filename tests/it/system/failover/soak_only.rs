@@ -45,10 +45,7 @@ fn start_under_patroni(server: &mut PostgresServer, host: &Host) {
 
 #[tokio::test]
 async fn site_survives_the_loss_of_patronis_primary() {
-    if !Path::new(PATRONI).exists() {
-        return crate::skip("failover-patroni", "Patroni is not installed");
-    }
-    let Some((mut cluster, node)) = Cluster::start("failover-patroni").await else { return };
+    let (mut cluster, node) = Cluster::start("failover-patroni").await;
     let args =
         ["--data-dir", &cluster.site.file("etcd"), "--listen-client-urls", ETCD, "--advertise-client-urls", ETCD];
     let _etcd = Running::start(Path::new("etcd"), &args, Path::new(&cluster.site.file("etcd.log"))).unwrap();

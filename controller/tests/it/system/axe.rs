@@ -27,13 +27,8 @@ const RUN: &str = "const done = arguments[arguments.length - 1];
 const SHOW_ALL: &str = "for (const hidden of document.querySelectorAll('main [hidden]')) hidden.hidden = false;
     document.querySelector('dialog:not([open])')?.show()";
 
-/// Returns the script, or records `test` as skipped if it is missing.
-pub(crate) fn load_axe(test: &str) -> Option<String> {
-    let script = std::fs::read_to_string(webdriver::target_dir().join(AXE)).ok();
-    if script.is_none() {
-        webdriver::skip(test, "there is no axe-core in target/axe. Run `make setup`, with npm and its registry");
-    }
-    script
+pub(crate) fn load_axe() -> String {
+    std::fs::read_to_string(webdriver::target_dir().join(AXE)).unwrap()
 }
 
 /// The findings on the document as it is now, without loading it again.
@@ -67,11 +62,7 @@ pub(crate) fn findings(browser: &Browser, path: &str) -> Vec<String> {
 
 #[test]
 fn no_document_has_serious_axe_findings() {
-    const TEST: &str = "no_document_has_serious_axe_findings";
-    let Some(script) = load_axe(TEST) else { return };
-    if !webdriver::is_available(TEST) {
-        return;
-    }
+    let script = load_axe();
     let (site, world) = site_with_owners();
     add_passkey(&site, 71, &world.alice);
     let (node, frozen, waiting) = (Machine::managed(&site, 1), Machine::managed(&site, 2), Machine::new(9));

@@ -17,7 +17,7 @@ use lucia_proto::owners::owner::Role;
 use lucia_tests::postgres::PostgresServer;
 use serde_json::json;
 
-use super::{create_api_token, has_postgres};
+use crate::database::create_api_token;
 use crate::orders::{alice, bob, node_with_owners};
 use crate::world::{Machine, RawClient, SEEDS, World, requester};
 
@@ -70,9 +70,6 @@ impl World {
 
 #[tokio::test(start_paused = true)]
 async fn lost_commits_repeat_no_job_and_no_proof() {
-    if !has_postgres("database-lost-jobs") {
-        return;
-    }
     let (world, mut machine) = node_with_owners(SEEDS[0]).await;
     world.disable_network_faults();
     world.move_to_other_database().await;
@@ -115,9 +112,6 @@ async fn lost_commits_repeat_no_job_and_no_proof() {
 
 #[tokio::test(start_paused = true)]
 async fn noticed_loss_cancels_waiting_orders_once() {
-    if !has_postgres("database-lost-stop") {
-        return;
-    }
     let (world, mut machine) = node_with_owners(SEEDS[0]).await;
     world.disable_network_faults();
     world.move_to_other_database().await;
@@ -148,9 +142,6 @@ async fn noticed_loss_cancels_waiting_orders_once() {
 
 #[tokio::test(start_paused = true)]
 async fn lost_commits_restore_a_token_but_no_owner() {
-    if !has_postgres("database-lost-owner") {
-        return;
-    }
     let (world, mut machine) = node_with_owners(SEEDS[0]).await;
     world.disable_network_faults();
     world.move_to_other_database().await;
@@ -185,9 +176,6 @@ async fn lost_commits_restore_a_token_but_no_owner() {
 
 #[tokio::test(start_paused = true)]
 async fn removed_and_replaced_keys_stay_barred_after_lost_commits() {
-    if !has_postgres("database-lost-nodes") {
-        return;
-    }
     let world = World::new(SEEDS[0]);
     world.disable_network_faults();
     world.admit_by_journal();

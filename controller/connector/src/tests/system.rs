@@ -5,7 +5,6 @@ use std::time::Duration;
 use lucia_daemon::clock::now;
 use lucia_people::records::RecordState;
 use lucia_qualification::peers::{self, API_KEY, Peers};
-use lucia_qualification::skip;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use serde_json::{Value, json};
@@ -15,11 +14,6 @@ use crate::records::adguard::AdGuard;
 use crate::records::unifi::Unifi;
 
 const HOSTILE: &str = "é\r\nBcc: thief@example.org\r\n.\r\nPriority: max";
-
-fn start(test: &str) -> Option<Peers> {
-    let missing = peers::check_prerequisites().map_err(|missing| skip::record(test, &missing.to_string()).unwrap());
-    missing.ok().map(|()| Peers::new(None).unwrap())
-}
 
 fn login(peers: &Peers) -> String {
     format!("user = 'lucia'\npassword-file = {:?}\n", peers.file("password"))
@@ -35,7 +29,7 @@ fn pin(peers: &Peers) -> String {
 
 #[tokio::test]
 async fn ntfy_gets_whole_titles_and_bounded_messages() {
-    let Some(peers) = start("connector-ntfy") else { return };
+    let peers = Peers::new(None).unwrap();
     let ntfy = peers.ntfy().unwrap();
     let topic = format!("{}/servers", ntfy.url);
     let mut phone = receiver(&format!("ntfy = '{topic}'"));
@@ -54,7 +48,7 @@ async fn ntfy_gets_whole_titles_and_bounded_messages() {
 
 #[tokio::test]
 async fn email_arrives_over_starttls_with_a_login() {
-    let Some(peers) = start("connector-email") else { return };
+    let peers = Peers::new(None).unwrap();
     let server = peers.python("mail").unwrap();
     let send = async |url: &str, more: String| {
         let settings = format!("email = ['ops@example.org']\nfrom = 'lucia@example.org'\nsmtp = '{url}'\n{more}");
@@ -74,7 +68,7 @@ async fn email_arrives_over_starttls_with_a_login() {
 
 #[tokio::test]
 async fn standardwebhooks_accepts_every_delivery_through_a_rotation() {
-    let Some(peers) = start("connector-webhook") else { return };
+    let peers = Peers::new(None).unwrap();
     let server = peers.python("webhook").unwrap();
     let [old, new] = ["A", "b"].map(|letter| format!("whsec_{}", letter.repeat(44)));
     let send = async |ours: &str, theirs: &str, trust: &str| {
@@ -100,7 +94,7 @@ async fn standardwebhooks_accepts_every_delivery_through_a_rotation() {
 
 #[tokio::test]
 async fn adguard_home_follows_nodes_and_keeps_edits_by_hand() {
-    let Some(peers) = start("connector-adguard") else { return };
+    let peers = Peers::new(None).unwrap();
     let (server, port) = peers.adguard().unwrap();
     let settings =
         format!("[dns]\nadguard = '{}'\ndomain = 'lan.example.org'\nnetworks = ['10.0.0.0/24']\n", server.url);
@@ -134,7 +128,7 @@ async fn adguard_home_follows_nodes_and_keeps_edits_by_hand() {
 
 #[tokio::test]
 async fn unifi_reservations_work_with_each_kind_of_login() {
-    let Some(peers) = start("connector-unifi") else { return };
+    let peers = Peers::new(None).unwrap();
     let key = format!("api-key-file = {:?}", peers.write_private("key", API_KEY).unwrap());
     let wrong = format!("user = 'lucia'\npassword-file = {:?}", peers.file("key"));
     for (kind, access) in [("unifi-os", key), ("unifi-os", login(&peers)), ("unifi", login(&peers))] {

@@ -13,14 +13,10 @@ use crate::machine::Machine;
 use crate::owners::{call, publish_roster, site_with_owners};
 use crate::page_orders::{beat, element_text, wait_for_state};
 use crate::sign_in::{add_passkey, call_in_session, cookie, origin, sign_in_with_passkey};
-use crate::webdriver::{self, Browser};
+use crate::webdriver::Browser;
 
 #[test]
 fn order_passkey_signs_only_kinds_the_roster_allows() {
-    const TEST: &str = "order_passkey_signs_only_kinds_the_roster_allows";
-    if !webdriver::is_available(TEST) {
-        return;
-    }
     let (site, mut world) = site_with_owners();
     let node = Machine::managed(&site, 1);
     add_passkey(&site, 71, &world.alice);

@@ -13,13 +13,13 @@ use lucia_proto::owners::policy::OrderPolicy;
 use lucia_proto::test_support::OrderWorld;
 use serde_json::{Value, json};
 
-use crate::axe::{findings_now, load_axe};
 use crate::machine::Machine;
 use crate::owners::site_with_owners;
 use crate::sign_in::{add_passkey, cookie, sign_in_with_passkey};
 use crate::site::{Site, request};
 use crate::slow::wait_until;
-use crate::webdriver::{self, Browser};
+use crate::system::axe::{findings_now, load_axe};
+use crate::webdriver::Browser;
 
 /// Keys as WebDriver names them.
 const ENTER: char = '\u{e007}';
@@ -55,8 +55,8 @@ struct ListSite {
 }
 
 impl ListSite {
-    fn new(test: &str) -> Option<Self> {
-        let axe = load_axe(test).filter(|_| webdriver::is_available(test))?;
+    fn new() -> Self {
+        let axe = load_axe();
         let (site, world) = site_with_owners();
         let nodes =
             [(1, "db"), (2, "web-9"), (3, "web-10"), (4, "mail")].map(|(n, name)| Machine::named(&site, n, name));
@@ -74,7 +74,7 @@ impl ListSite {
         browser.set_session_cookie(&cookie(&sign_in_with_passkey(&site, 71)));
         browser.go("/");
         browser.wait_until_live();
-        Some(Self { browser, site, world, nodes, axe })
+        Self { browser, site, world, nodes, axe }
     }
 
     /// Waits until exactly these rows are shown, in this order.
@@ -107,7 +107,7 @@ impl ListSite {
 
 #[test]
 fn list_sorting_and_filter_survive_live_updates() {
-    let Some(list) = ListSite::new("list_sorting_and_filter_survive_live_updates") else { return };
+    let list = ListSite::new();
     let ListSite { browser, site, world, nodes: [db, _, _, mail], .. } = &list;
     list.wait_for_rows(&["mail", "web-10", "db", "web-9"]);
     assert!(browser.is_true("document.title.startsWith('(2) ')"));
@@ -163,7 +163,7 @@ fn list_sorting_and_filter_survive_live_updates() {
 
 #[test]
 fn paged_list_searches_stays_live_and_keeps_the_selection() {
-    let Some(list) = ListSite::new("paged_list_searches_stays_live_and_keeps_the_selection") else { return };
+    let list = ListSite::new();
     let ListSite { browser, site, world, nodes: [db, nine, ..], .. } = &list;
     browser.go("/?sort=name&rows=2");
     browser.wait_for_text("1 to 2 of 4");
@@ -195,7 +195,7 @@ fn paged_list_searches_stays_live_and_keeps_the_selection() {
 
 #[test]
 fn columns_selection_keys_and_phone_rows() {
-    let Some(list) = ListSite::new("columns_selection_keys_and_phone_rows") else { return };
+    let list = ListSite::new();
     let ListSite { browser, site, world, nodes: [db, nine, ten, _], .. } = &list;
     browser.set_width(1280);
     let columns = || ["tbody .agent", "tbody .cpu"].map(|css| list.is_shown(css));
@@ -257,7 +257,7 @@ fn columns_selection_keys_and_phone_rows() {
 
 #[test]
 fn add_server_follows_a_machine_until_it_is_online() {
-    let Some(list) = ListSite::new("add_server_follows_a_machine_until_it_is_online") else { return };
+    let list = ListSite::new();
     let ListSite { browser, site, .. } = &list;
     browser.click(".toolbar [href='/add-server']");
     browser.wait_for_text("luciactl machines approve");
@@ -283,7 +283,7 @@ fn add_server_follows_a_machine_until_it_is_online() {
 
 #[test]
 fn buttons_beside_findings_fix_them() {
-    let Some(list) = ListSite::new("buttons_beside_findings_fix_them") else { return };
+    let list = ListSite::new();
     let ListSite { browser, site, world, nodes: [db, ..], .. } = &list;
     let updates = json!({"state": "Failed", "count": 0, "securityCount": 0, "restartRequired": false});
     beat(
@@ -306,7 +306,7 @@ fn buttons_beside_findings_fix_them() {
 
 #[test]
 fn sentences_and_filters_use_the_browsers_time_zone() {
-    let Some(list) = ListSite::new("sentences_and_filters_use_the_browsers_time_zone") else { return };
+    let list = ListSite::new();
     let ListSite { browser, nodes: [.., mail], .. } = &list;
     browser.set_time_zone("Asia/Kolkata");
     browser.go(&format!("/servers/{}#tab=activity", mail.id()));
@@ -324,9 +324,6 @@ fn sentences_and_filters_use_the_browsers_time_zone() {
 
 #[test]
 fn only_assets_and_list_are_compressed_on_request() {
-    if !webdriver::is_available("only_assets_and_list_are_compressed_on_request") {
-        return;
-    }
     let (site, world) = site_with_owners();
     for coding in ["identity", "br, gzip;q=0", "gzip; q=0.000", "x-gzip2"] {
         let answer = site.send(&request("GET", "/assets/lucia.css", &[("Accept-Encoding", coding)], ""));
@@ -359,9 +356,6 @@ fn busy_beat(site: &Site, world: &OrderWorld, node: &Machine, (number, round): (
 /// `make pictures` takes the README's picture from this test.
 #[test]
 fn a_laptop_screen_shows_24_servers() {
-    if !webdriver::is_available("a_laptop_screen_shows_24_servers") {
-        return;
-    }
     let (site, world) = site_with_owners();
     let roles = [("api", 6), ("cache", 3), ("ci", 4), ("db", 4), ("edge", 4), ("web", 9)];
     let names = roles.into_iter().flat_map(|(role, count)| (1..=count).map(move |n| (role, format!("{role}-{n}"))));
@@ -418,9 +412,6 @@ fn simulate_month(site: &Site, world: &OrderWorld, node: &mut Machine) {
 /// `make pictures` takes the picture of a server from this test.
 #[test]
 fn server_overview_fits_a_laptop_screen() {
-    if !webdriver::is_available("server_overview_fits_a_laptop_screen") {
-        return;
-    }
     let (site, world) = site_with_owners();
     let mut node = Machine::named(&site, 1, "web-1");
     label(&site, &node, json!({"role": "web"}));

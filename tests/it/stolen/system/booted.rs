@@ -147,10 +147,7 @@ impl<'a> BootedMachine<'a> {
 
 fn run_suite(suite: Suite) {
     let name = format!("stolen-{suite:?}");
-    let Some(story) = StolenFleet::begin(&name, Access::Disk) else { return };
-    if let Err(missing) = packages::check_prerequisites(&story.bin) {
-        return skip(&name, &missing.to_string());
-    }
+    let story = StolenFleet::begin(&name, Access::Disk);
     let machine = JailedMachine::create(&story, 7);
     machine.join();
     let old = story.roster();

@@ -14,7 +14,6 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::real_programs::{is_up, programs_dir};
-use crate::skip;
 
 /// Known nodes that run meanwhile, each at its own address.
 const NODES: u32 = 200;
@@ -46,15 +45,10 @@ async fn body_flood_stays_within_memory_limit() {
     // Bodies are the smallest part of the unit's memory budget, so a quarter must be enough. If they accumulated
     // without bound, even a slow machine would exceed that within seconds.
     let limit = unit_limit().unwrap() / 4;
-    let Some(bin) = programs_dir() else { return skip("faults-flood", "no built programs beside this test") };
-    let cgroup = match MemoryCgroup::new("flood", limit) {
-        Ok(cgroup) => cgroup,
-        Err(err) => return skip("faults-flood", &format!("this machine limits no memory: {err}")),
-    };
+    let bin = programs_dir();
+    let cgroup = MemoryCgroup::new("flood", limit).unwrap();
     let (_, most) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
-    if most < 8192 {
-        return skip("faults-flood", "this machine gives fewer than 8192 open files");
-    }
+    assert!(most >= 8192, "this needs 8192 open files; raise the limit with ulimit -Hn");
     setrlimit(Resource::RLIMIT_NOFILE, most, most).unwrap();
     let site = Site::create(&bin, "faults-flood", usize::try_from(NODES).unwrap() * 2, "journal").unwrap();
     let (worker, controller) = site.up().await.unwrap();

@@ -31,7 +31,6 @@ use super::attacks::{
     ACCOUNT, Attack, AttackTarget, EVIL_KEY, Expected, SSH_KEY, body, executed_kinds, order_head, signed,
 };
 use super::{Access, COPIED, StolenFleet, alice, assert_unchanged, mallory};
-use crate::second::skip;
 
 /// A key installed before owners managed the keys.
 const OLD_KEY: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAMDAwMDAwMDAwMDAwMDAwMDAwMDAwMDAwMDAwMDAwMD\n";
@@ -252,15 +251,12 @@ fn order_outcome(status: &AgentStatus, order: &SignedOrder) -> Option<RecentOrde
 
 #[test]
 fn agent_executes_only_orders_signed_by_an_owner() {
-    if let Some(why) = jail::unavailable_reason() {
-        return skip("stolen-node", why);
-    }
     // A node sees no difference, except that the thief gets its certificate and the worker time through the relay.
     rounds(vec![Access::Disk], vec![Access::Database, Access::Disk]).into_iter().for_each(attack_with_orders);
 }
 
 fn attack_with_orders(access: Access) {
-    let Some(story) = StolenFleet::begin("stolen-node", access) else { return };
+    let story = StolenFleet::begin("stolen-node", access);
     let machine = JailedMachine::create(&story, 7);
     machine.join();
 

@@ -9,13 +9,13 @@ use lucia_proto::orders::exchange::NodeOutcome;
 use lucia_proto::orders::{OrderKind, Terms};
 use serde_json::json;
 
-use crate::axe::{findings_now, load_axe};
 use crate::machine::Machine;
 use crate::owners::{call, site_with_owners};
 use crate::page_jobs::take_screenshots;
 use crate::page_orders::{beat, element_text, sign, signed_in};
 use crate::sign_in::call_in_session;
-use crate::webdriver::{self, Browser};
+use crate::system::axe::{findings_now, load_axe};
+use crate::webdriver::Browser;
 
 /// The file that the export button of this document saves.
 fn exported(browser: &Browser, path: &str) -> String {
@@ -30,8 +30,7 @@ fn exported(browser: &Browser, path: &str) -> String {
 
 #[test]
 fn audit_filter_export_and_token_removal_work() {
-    const TEST: &str = "audit_filter_export_and_token_removal_work";
-    let Some(axe) = load_axe(TEST).filter(|_| webdriver::is_available(TEST)) else { return };
+    let axe = load_axe();
     let (site, world) = site_with_owners();
     let node = Machine::managed(&site, 1);
     let browser = signed_in(&site, &world);
@@ -94,9 +93,6 @@ fn audit_filter_export_and_token_removal_work() {
 
 #[test]
 fn form_is_restored_except_for_private_keys() {
-    if !webdriver::is_available("form_is_restored_except_for_private_keys") {
-        return;
-    }
     let (site, world) = site_with_owners();
     let node = Machine::managed(&site, 1);
     let browser = signed_in(&site, &world);
