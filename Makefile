@@ -124,5 +124,10 @@ check-version: ## check that a tag matches Cargo.toml and debian/changelog: TAG=
 release: ## sign the packages, the image and luciactl for macOS, into target/dist; compiles nothing: URL=where it will be served KEY=FINGERPRINT
 	@debian/release.sh target/packages target/lucia-controller.tar target/macos target/dist
 
-check-release: ## verify target/dist, and let apt install from it over HTTP on Debian 12 and 13
+check-release: setup ## verify target/dist, install from it on Debian 12 and 13, and upgrade to it: PREVIOUS=DIR is the previous release, or none
 	@debian/release-check.sh target/dist
+ifneq ($(PREVIOUS),none)
+	$(BUILD_DEBUG)
+	PREVIOUS_PACKAGES="$(abspath $(or $(PREVIOUS),$(error name the previous release's files: make check-release PREVIOUS=DIR)))" \
+	  PRESENT_PACKAGES="$(abspath target/dist)" $(CARGO) test --workspace --test it -- --nocapture guides::opt_in::
+endif

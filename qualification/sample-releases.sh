@@ -25,15 +25,11 @@ unpack() {
 # release DIR VERSION [FAULT]: makes a directory for `luciactl agents update`.
 release() { unpack "$1" && pose "$@" && archive "$1"; }
 
-# agent_package FILE VERSION [FAULT]: builds a package. With PROGRAM set, it has that program, and no watcher.
+# agent_package FILE VERSION [FAULT]: builds a package.
 agent_package() {
   tree=/var/tmp/agent-package
   rm -rf $tree && dpkg-deb --raw-extract /srv/lucia/lucia-node-agent_*_amd64.deb $tree
   sed -i "s/^Version: .*/Version: $2/" $tree/DEBIAN/control
-  if [ -n "${PROGRAM:-}" ]; then
-    cp "$PROGRAM" $tree/usr/lib/lucia/package/lucia-node-agent
-    rm $tree/usr/lib/systemd/system/lucia-agent-watch.service
-  fi
   pose $tree/usr/lib/lucia/package "$2" "${3:-}"
   dpkg-deb -Znone --build $tree "$1" >/dev/null
   rm -r $tree

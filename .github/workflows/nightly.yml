@@ -16,8 +16,6 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with:
-          # The upgrade test builds the baseline from the history.
-          fetch-depth: 0
           persist-credentials: false
       - run: .ci/in-debian make soak
 

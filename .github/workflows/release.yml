@@ -36,8 +36,6 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with:
-          # The upgrade test builds the baseline from the history.
-          fetch-depth: 0
           persist-credentials: false
       - run: .ci/in-debian .ci/run
 
@@ -125,10 +123,10 @@ jobs:
           if-no-files-found: error
 
   check:
-    name: Install from the signed repository
+    name: Install from the signed repository, and upgrade to it
     needs: sign
     runs-on: ubuntu-24.04
-    timeout-minutes: 30
+    timeout-minutes: 90
     steps:
       - uses: actions/checkout@v5
         with:
@@ -137,7 +135,16 @@ jobs:
         with:
           name: dist
           path: target/dist
-      - run: .ci/in-debian sh -ec 'apt-get install -y -q mmdebstrap gpg gpgv iproute2; make check-release'
+      - name: Download the previous release, if there is one
+        env:
+          GH_TOKEN: ${{ github.token }}
+        run: |
+          count=$(gh release list --exclude-drafts --exclude-pre-releases --limit 1 --json tagName --jq length)
+          [ "$count" = 0 ] || gh release download --dir target/previous
+      - run: >-
+          .ci/in-debian sh -ec 'apt-get install -y -q mmdebstrap gpg gpgv iproute2;
+          if [ -d target/previous ]; then previous=target/previous; else previous=none; fi;
+          make check-release PREVIOUS=$previous'
 
   publish:
     name: Publish

@@ -51,11 +51,10 @@ macro_rules! round_trips {
             })*
         }
 
-        /// A vector that no test reads protects nothing. What a controller before this version replied is read by the agent.
+        /// A vector that no test reads protects nothing.
         #[test]
         fn every_vector_is_read() {
-            let listed = [$($file,)* "next-challenge-header.txt", "header-proof-header.txt", "signed-text.txt", "SHA256SUMS", "README.md",
-                "heartbeat-reply-keys.json"];
+            let listed = [$($file,)* "next-challenge-header.txt", "header-proof-header.txt", "signed-text.txt", "SHA256SUMS", "README.md"];
             let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/vectors");
             for entry in std::fs::read_dir(folder).unwrap().map(Result::unwrap) {
                 // A folder belongs to the test that reads it.

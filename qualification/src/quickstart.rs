@@ -26,7 +26,6 @@ pub const SAMPLE_PACKAGES: &str = include_str!("../sample-packages.sh");
 pub const SAMPLE_RELEASES: &str = include_str!("../sample-releases.sh");
 const FINGERPRINT_PROMPT: &str = "'s own screen (Enter to skip): ";
 const CONFIRM_PROMPT: &str = "Type yes to ";
-const APPROVE_SPELLINGS: [&str; 2] = [" machines approve", " onboarding --approve"];
 
 /// Boots bare machines on one network.
 #[derive(Debug)]
@@ -173,9 +172,7 @@ impl Quickstart {
                     terminal.answer(PASSPHRASE)?;
                     login = Some((terminal.read_fingerprint("fingerprint ")?, terminal));
                 }
-                Actor::Person if APPROVE_SPELLINGS.iter().any(|words| line.contains(words)) => {
-                    approval = Some(self.as_owner(&line)?)
-                }
+                Actor::Person if line.contains(" machines approve") => approval = Some(self.as_owner(&line)?),
                 Actor::Person => show(who, self.as_owner(&line)?)?,
                 Actor::Node if line.contains(" join ") => {
                     let (mut joins, mut screens) = (Vec::new(), BTreeMap::new());

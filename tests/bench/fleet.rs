@@ -127,7 +127,7 @@ impl Fleet {
         let (worker, controller) = site.up().await?;
         let resident_empty = cost::resident_bytes(controller.pid())?;
         let target = Dialer::new(site.address, CONTROLLER_NAME, &site.root_pem()?)?;
-        site.ctl(&["window", "open", "--minutes", "60"])?;
+        site.ctl(&["machines", "open", "--minutes", "60"])?;
         let mut nodes = Vec::new();
         let mut tasks: Vec<TaskId> = Vec::new();
         for number in 0..count {
@@ -142,6 +142,7 @@ impl Fleet {
             let hostname = node.hostname.to_string();
             let code = found.verification_code.to_string();
             site.ctl(&[
+                "machines",
                 "machines",
                 "approve",
                 &code,

@@ -48,14 +48,13 @@ impl Page {
         };
         let (root, worker) = (site.file("worker/ca/root.pem"), site.file("worker.toml"));
         let url = self.origin.as_str();
-        let login_output =
-            ctl(&["--json", "login", "--controller", url, "--root", &root, "--name", name, "--no-wait"])?;
+        let login_output = ctl(&["--json", "login", url, "--root", &root, "--name", name, "--no-wait"])?;
         let login: Value = serde_json::from_slice(&login_output.stdout)?;
         let text = |field: &str| login.get(field).and_then(Value::as_str).unwrap_or_default().to_owned();
         let (code, hex) = (text("verificationCode"), text("fingerprint"));
         let approve = ["owner", "approve", &code, "--fingerprint", &hex, "--config", &worker];
         retry_until_ok(|| site.run("lucia-enrollment-worker", &approve)).await?;
-        retry_until_ok(|| ctl(&["owners"])).await?;
+        retry_until_ok(|| ctl(&["account", "owners"])).await?;
 
         let key = PrivateKey::from_random(&[number; 32].into()).ok_or("no key")?;
         let form = PasskeyForm {
@@ -65,7 +64,7 @@ impl Page {
         };
         let (_, body) = self.call(PeopleCall::AskPasskey, &serde_json::to_vec(&form)?).await?;
         let passkey_request: PasskeyReceipt = serde_json::from_slice(&body)?;
-        ctl(&["passkey", "approve", &passkey_request.code.to_string(), "--yes"])?;
+        ctl(&["account", "passkey", "approve", &passkey_request.code.to_string(), "--yes"])?;
 
         let (_, body) = self.call(PeopleCall::Challenge, &[]).await?;
         let challenge: Challenge = serde_json::from_slice(&body)?;

@@ -37,12 +37,12 @@ mod stack;
 mod stolen;
 #[path = "../tidy/mod.rs"]
 mod tidy;
-mod versions;
 mod years;
 
 mod system {
     mod alone;
     mod disks;
     mod failover;
+    mod killed_move;
     mod stacks;
 }

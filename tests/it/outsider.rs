@@ -83,13 +83,13 @@ impl Fleet {
     fn first_owner(&self) -> Fingerprint {
         let (url, root) =
             (format!("https://localhost:{}", self.site.address.port()), self.site.file("worker/ca/root.pem"));
-        let login = ["--json", "login", "--controller", &url, "--root", &root, "--name", "alice"];
+        let login = ["--json", "login", &url, "--root", &root, "--name", "alice"];
         let application = self.run_luciactl(&[&login[..], &["--no-passphrase", "--no-wait"]].concat()).unwrap();
         let application: Value = serde_json::from_str(&application).unwrap();
         let (code, hex) =
             (application["verificationCode"].as_str().unwrap(), application["fingerprint"].as_str().unwrap());
         wait("alice's application", || self.run_worker(&["owner", "approve", code, "--fingerprint", hex]).ok());
-        wait("the roster", || self.run_luciactl(&["owners"]).ok());
+        wait("the roster", || self.run_luciactl(&["account", "owners"]).ok());
         hex.parse().unwrap()
     }
 
@@ -184,13 +184,23 @@ async fn enroll(dialer: &Dialer, node: &mut SimNode, task_id: &TaskId) -> (u16, 
 async fn pending_response_says_who_it_waits_for() {
     let bin = programs_dir();
     let fleet = Fleet::up(&bin, "operator").await;
-    fleet.site.ctl(&["window", "open", "--minutes", "10"]).unwrap();
+    fleet.site.ctl(&["machines", "open", "--minutes", "10"]).unwrap();
     let dialer = Dialer::new(fleet.site.address, CONTROLLER_NAME, &fleet.site.root_pem().unwrap()).unwrap();
     let mut node = SimNode::connect(&dialer, 1).await.unwrap();
     node.discover().await.unwrap();
     let fingerprint = node.key.public().fingerprint();
     let (code, hex) = (fingerprint.verification_code().to_string(), fingerprint.to_string());
-    let approve = ["approve", &code, "--fingerprint", &hex, "--hostname", node.hostname.as_str(), "--disk", "sim-disk"];
+    let approve = [
+"machines",
+"approve",
+&code,
+"--fingerprint",
+&hex,
+"--hostname",
+node.hostname.as_str(),
+"--disk",
+"sim-disk",
+];
     fleet.site.ctl(&[&approve[..], &["--yes"]].concat()).unwrap();
     let task_id = node.install().await.unwrap();
 
@@ -202,7 +212,7 @@ async fn pending_response_says_who_it_waits_for() {
         let answer = enroll(&dialer, &mut node, &task_id).await;
         if !seen.contains(&answer) {
             if answer.1.as_deref() == Some("person") {
-                fleet.run_worker(&["admit", &code, "--fingerprint", &hex]).unwrap();
+                fleet.run_worker(&["approve", &code, "--fingerprint", &hex]).unwrap();
             }
             seen.push(answer);
         }
@@ -223,14 +233,16 @@ mod system {
         let bin = programs_dir();
         let fleet = Fleet::up(&bin, "owner").await;
         let alice = fleet.first_owner();
-        fleet.run_luciactl(&["window", "open", "--minutes", "10"]).unwrap();
+        fleet.run_luciactl(&["machines", "open", "--minutes", "10"]).unwrap();
 
         let mut client = fleet.client(1, &[]);
         let discovered = wait_for_event(&mut client, &[("event", "discovered")]);
         let hex = discovered["fingerprint"].as_str().unwrap();
         let node: Fingerprint = hex.parse().unwrap();
         let code = node.verification_code();
-        fleet.run_luciactl(&["approve", code.as_str(), "--fingerprint", hex, "--hostname", HOSTNAME, "--yes"]).unwrap();
+        fleet
+.run_luciactl(&["machines", "approve", code.as_str(), "--fingerprint", hex, "--hostname", HOSTNAME, "--yes"])
+.unwrap();
         wait_for_event(&mut client, &[("event", "heartbeat")]);
         assert_eq!(fleet.machine()["phase"], "Managed");
         let file = |dir: &str| format!("{dir}/{}.json", node.node_id());

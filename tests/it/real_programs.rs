@@ -26,8 +26,19 @@ pub(crate) async fn install_node(site: &Site, target: &Dialer, number: u32) -> (
     let fingerprint = node.key.public().fingerprint();
     let (shown, whole) = (fingerprint.verification_code().to_string(), fingerprint.to_string());
     let hostname = node.hostname.to_string();
-    site.ctl(&["approve", &shown, "--fingerprint", &whole, "--hostname", &hostname, "--disk", "sim-disk", "--yes"])
-        .unwrap();
+    site.ctl(&[
+        "machines",
+        "approve",
+        &shown,
+        "--fingerprint",
+        &whole,
+        "--hostname",
+        &hostname,
+        "--disk",
+        "sim-disk",
+        "--yes",
+    ])
+    .unwrap();
     let task = node.install().await.unwrap();
     (node, task)
 }

@@ -23,7 +23,7 @@ async fn simulated_nodes_join_and_replays_are_refused() {
     let bin = programs_dir();
     let site = Site::create(&bin, "second", 64, "journal").unwrap();
     let (worker, controller) = site.up().await.unwrap();
-    site.ctl(&["window", "open", "--minutes", "10"]).unwrap();
+    site.ctl(&["machines", "open", "--minutes", "10"]).unwrap();
     let target = Dialer::new(site.address, CONTROLLER_NAME, &site.root_pem().unwrap()).unwrap();
     for number in 1..=3 {
         let mut node = SimNode::connect(&target, number).await.unwrap();
@@ -31,8 +31,17 @@ async fn simulated_nodes_join_and_replays_are_refused() {
         let fingerprint = node.key.public().fingerprint();
         let (shown, fingerprint) = (fingerprint.verification_code().to_string(), fingerprint.to_string());
         let hostname = node.hostname.to_string();
-        let approval =
-            ["approve", &shown, "--fingerprint", &fingerprint, "--hostname", &hostname, "--disk", "sim-disk"];
+        let approval = [
+            "machines",
+            "approve",
+            &shown,
+            "--fingerprint",
+            &fingerprint,
+            "--hostname",
+            &hostname,
+            "--disk",
+            "sim-disk",
+        ];
         site.ctl(&[&approval[..], &["--yes"]].concat()).unwrap();
         let task = node.install().await.unwrap();
         let mut tries = 0;

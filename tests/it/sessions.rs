@@ -135,7 +135,7 @@ impl Workstation {
 
     fn wait_for_roster(&self) {
         let has_her = |output_text: Vec<u8>| String::from_utf8_lossy(&output_text).contains("alice").then_some(());
-        until(|| has_her(self.site.ctl(&["owners"]).ok()?.stdout)).expect("the roster");
+        until(|| has_her(self.site.ctl(&["account", "owners"]).ok()?.stdout)).expect("the roster");
     }
 
     fn session_file(&self) -> Option<PathBuf> {
@@ -146,7 +146,7 @@ impl Workstation {
     /// The read-only sessions that the controller holds.
     fn sessions(&self) -> usize {
         let list: Value =
-            serde_json::from_slice(&self.site.ctl(&["--json", "session", "list"]).unwrap().stdout).unwrap();
+            serde_json::from_slice(&self.site.ctl(&["--json", "account", "session", "list"]).unwrap().stdout).unwrap();
         list["readOnly"].as_array().map_or(0, Vec::len)
     }
 }
@@ -169,17 +169,20 @@ async fn session_covers_reads_not_changes_and_ends_at_logout() {
     let file = desk.session_file().unwrap();
     let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
     assert_eq!((mode(&file), mode(file.parent().unwrap())), (0o600, 0o700));
-    for words in ["nodes", "whoami", "orders", "audit", "session list"] {
+    for words in ["nodes", "account whoami", "orders", "audit", "account session list"] {
         desk.assert_prompts(words, 0, false);
     }
-    assert_eq!(["nodes", "script list", "window close"].map(|words| desk.needs_key(words)), [false, true, true]);
-    desk.assert_prompts("window open --minutes 5", 1, false);
-    let scripts = desk.run_on_terminal("script list");
+    assert_eq!(
+["nodes", "orders script list", "machines close"].map(|words| desk.needs_key(words)),
+[false, true, true]
+);
+desk.assert_prompts("machines open --minutes 5", 1, false);
+let scripts = desk.run_on_terminal("orders script list");
     assert!(scripts.succeeded && scripts.prompts == 1 && scripts.screen.contains("--with-logs"), "{scripts:?}");
 
-    desk.with_key("session start --with-logs").unwrap();
+    desk.with_key("account session start --with-logs").unwrap();
     assert_eq!(desk.sessions(), 1, "the former one has ended");
-    assert_eq!(["script list", "window close"].map(|words| desk.needs_key(words)), [false, true]);
+    assert_eq!(["orders script list", "machines close"].map(|words| desk.needs_key(words)), [false, true]);
 
     // A file or directory that others can reach is not used.
     for (path, open, closed) in [(&*file, 0o640, 0o600), (file.parent().unwrap(), 0o750, 0o700)] {
@@ -188,11 +191,11 @@ async fn session_covers_reads_not_changes_and_ends_at_logout() {
         chmod(path, closed);
     }
     chmod(desk.site.file("run"), 0o755);
-    assert_eq!(desk.with_key("session start").unwrap_err(), "session_unavailable");
+    assert_eq!(desk.with_key("account session start").unwrap_err(), "session_unavailable");
     chmod(desk.site.file("run"), 0o700);
 
     let copy = fs::read(&file).unwrap();
-    desk.assert_prompts("logout", 0, false);
+    desk.assert_prompts("account logout", 0, false);
     assert_eq!((desk.sessions(), desk.session_file()), (0, None));
     fs::write(&file, copy).unwrap();
     chmod(&file, 0o600);
@@ -220,7 +223,7 @@ async fn session_covers_reads_not_changes_and_ends_at_logout() {
     assert_eq!(prompts_of_a_change(&desk), ["sign in", "yes"]);
     desk.assert_prompts("nodes", 1, true);
     assert_eq!(prompts_of_a_change(&desk), ["yes", "passphrase"]);
-    desk.assert_prompts("logout", 0, false);
+    desk.assert_prompts("account logout", 0, false);
 
     desk.assert_prompts(&desk.login_line(), 1, true);
     drop(running);
@@ -229,7 +232,7 @@ async fn session_covers_reads_not_changes_and_ends_at_logout() {
     desk.assert_prompts("nodes", 1, true);
     desk.assert_prompts("nodes", 0, false);
     drop(running);
-    assert_eq!((desk.json("logout").unwrap_err().as_str(), desk.session_file()), ("logout_incomplete", None));
+    assert_eq!((desk.json("account logout").unwrap_err().as_str(), desk.session_file()), ("logout_incomplete", None));
 }
 
 #[tokio::test]
@@ -240,12 +243,13 @@ async fn one_passphrase_lasts_until_the_key_is_locked() {
     let dialer = Dialer::new(desk.site.address, CONTROLLER_NAME, &desk.site.root_pem().unwrap()).unwrap();
     let mut names = Vec::new();
     for number in [7, 8] {
-        desk.with_key("window open --minutes 5").unwrap();
+        desk.with_key("machines open --minutes 5").unwrap();
         let mut machine = SimNode::connect(&dialer, number).await.unwrap();
         machine.discover().await.unwrap();
         let (hex, name) = (machine.key.public().fingerprint(), machine.hostname.clone());
         let code = hex.verification_code();
-        desk.with_key(&format!("approve {code} --fingerprint {hex} --hostname {name} --disk sim-disk --yes")).unwrap();
+        desk.with_key(&format!("machines approve {code} --fingerprint {hex} --hostname {name} --disk sim-disk --yes"))
+.unwrap();
         let (task, mut tries) = (machine.install().await.unwrap(), 0);
         while !machine.enroll(&task).await.unwrap() {
             tries += 1;
@@ -270,13 +274,13 @@ async fn one_passphrase_lasts_until_the_key_is_locked() {
         // A simulated node has no logs.
         assert!(runs.iter().all(|(words, run)| run.succeeded || words.starts_with("logs")), "{runs:#?}");
         assert_eq!(runs.iter().filter(|(_, run)| run.screen.contains(CONFIRM)).count(), 4, "{runs:#?}");
-        assert!(!desk.needs_key("script list"));
+        assert!(!desk.needs_key("orders script list"));
         desk.assert_prompts("lock", 0, false);
-        assert!(desk.needs_key("script list"));
+        assert!(desk.needs_key("orders script list"));
     }
-    desk.assert_prompts("script list", 1, false);
-    desk.assert_prompts("logout", 0, false);
-    assert!(desk.needs_key("script list"));
+    desk.assert_prompts("orders script list", 1, false);
+desk.assert_prompts("account logout", 0, false);
+assert!(desk.needs_key("orders script list"));
 }
 
 mod system {
@@ -318,12 +322,12 @@ mod system {
         assert_eq!(confirmations(), 1);
 
         desk.assert_prompts("nodes", 0, true);
-        desk.assert_prompts("owners", 0, false);
+        desk.assert_prompts("account owners", 0, false);
         assert_eq!(confirmations(), 2, "one starts the session");
         fs::write(&deny, "").unwrap();
-        assert_eq!(desk.json("window open --minutes 5").unwrap_err(), "ssh_agent_declined");
+        assert_eq!(desk.json("machines open --minutes 5").unwrap_err(), "ssh_agent_declined");
         fs::remove_file(&deny).unwrap();
-        desk.json("window open --minutes 5").unwrap();
+        desk.json("machines open --minutes 5").unwrap();
 
         // The worker issues a certificate only for an order whose signature it verified.
         let dialer = Dialer::new(desk.site.address, CONTROLLER_NAME, &desk.site.root_pem().unwrap()).unwrap();
@@ -331,7 +335,7 @@ mod system {
         machine.discover().await.unwrap();
         let (hex, name, before) = (machine.key.public().fingerprint(), machine.hostname.clone(), confirmations());
         let code = hex.verification_code();
-        desk.json(&format!("approve {code} --fingerprint {hex} --hostname {name} --disk sim-disk --yes")).unwrap();
+        desk.json(&format!("machines approve {code} --fingerprint {hex} --hostname {name} --disk sim-disk --yes")).unwrap();
         assert_eq!(confirmations() - before, 4, "the approval, the draft, the signature and its upload");
         let task = machine.install().await.unwrap();
         let mut tries = 0;

@@ -219,7 +219,6 @@ impl Site {
         let dir = Scratch::new(name)?;
         let at = |sub: &str| dir.path().join(sub);
         let (uid, gid) = (Uid::effective(), Gid::effective());
-        // The worker of version 0.3 takes at most this, and only the benchmark needs more.
         let hourly = machines.max(16_384);
         create_directories(dir.path())?;
         // The port is released now and bound a moment later; the kernel does not reuse it that soon.

@@ -33,11 +33,11 @@ pub const DEFAULT_FILE: &str = include_str!("../worker.toml");
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Admission {
-    /// `admit CODE --fingerprint HEX` on this host.
+    /// `approve CODE --fingerprint HEX` on this host.
     Operator,
     /// A grant in the controller's journal is enough.
     Journal,
-    /// An owner's signed order, or the operator's `admit`, since a shell on this host already controls the ledger.
+    /// An owner's signed order, or the operator's `approve`, since a shell on this host already controls the ledger.
     Owner,
 }
 

@@ -186,7 +186,7 @@ impl Worker {
         }
         let guard = match Ledger::try_lock(&self.home.dir) {
             Ok(guard) => guard,
-            // `admit` holds it briefly.
+            // `approve` holds it briefly.
             Err(LedgerError::Busy) => return Ok(CycleSummary { more: true, busy: true, ..summary }),
             Err(error) => return Err(CycleError::Ledger(error)),
         };
@@ -310,20 +310,9 @@ impl Worker {
 
     /// Opens the owners' queue and selects this turn's files. Problems with it never delay certificates.
     fn scan_owner_queue(&mut self, summary: &mut CycleSummary) -> Option<(OwnerQueue, OwnerScan)> {
-        let opened = OwnerQueue::open(&self.config).and_then(|queue| {
-            let scan = queue.as_ref().map(OwnerQueue::scan).transpose()?;
-            Ok(queue.zip(scan))
-        });
-        let Some((queue, scan)) = self.ok_or_report(summary, "owners' queue", opened)? else {
-            self.log_owners_unsupported();
-            return None;
-        };
+        let opened = OwnerQueue::open(&self.config).and_then(|queue| queue.scan().map(|scan| (queue, scan)));
+        let (queue, scan) = self.ok_or_report(summary, "owners' queue", opened)?;
         self.memory.health_log.forget_if_logged("owners' queue");
-        if queue.controller_supports_owners() {
-            self.memory.health_log.forget_if_logged("owners");
-        } else {
-            self.log_owners_unsupported();
-        }
         for name in &scan.unexpected {
             if self.memory.queue_log.should_log(&format!("owners {name}"), "strange") {
                 warn!(file = %name, "ignored an unexpected file in owner-requests");
@@ -339,14 +328,8 @@ impl Worker {
         Some((queue, self.memory.round_robin.next_batch(scan)))
     }
 
-    fn log_owners_unsupported(&mut self) {
-        if self.memory.health_log.should_log("owners", "none") {
-            info!("the controller has no owner-requests directory, so it is too old to relay owners' orders");
-        }
-    }
-
     /// Deletes the readers of barred nodes and recreates lost ones, when a scan is due or a node was barred by this
-    /// turn, `admit --replaces` or `confirm-removals`.
+    /// turn, `approve --replaces` or `confirm-removals`.
     fn sync_readers(&mut self, summary: &mut CycleSummary, now: UnixTime) {
         let Self { home, ledger, readers, memory: CycleMemory { health_log, .. }, .. } = self;
         let records = ledger.records();
@@ -459,7 +442,7 @@ pub(crate) fn lease_file_name() -> FileName {
     FileName::hidden(".worker.lease").unwrap_or_else(|_| unreachable!("a constant name"))
 }
 
-/// Takes the lease that limits a directory to one running worker. `admit` and other commands do not need it.
+/// Takes the lease that limits a directory to one running worker. `approve` and other commands do not need it.
 pub(crate) fn take_worker_lease(state_dir: &StateDir, subcommand: &str) -> Result<Lease, LeaseError> {
     Lease::try_acquire(
         &state_dir.dir,

@@ -28,7 +28,7 @@
 //! | [`backup`] | what is in a backup, and when is the next one due? |
 //! | [`answers`] | which bytes go out? |
 //! | [`cycle`] | one pass over all of it, durable step by durable step |
-//! | [`survey`] | the same decisions, read-only: `pending`, `admit` |
+//! | [`survey`] | the same decisions, read-only: `pending`, `approve` |
 //! | [`init`] | how is a fleet created? |
 //! | [`bundle_update`] | how is the next bundle stored? |
 //! | [`renewal`] | how does the worker get another CA or key? |

@@ -263,7 +263,7 @@ fn check_owners(status: &mut Status, state_dir: &StateDir, identity: &Identity) 
 }
 
 fn check_applications(status: &mut Status, config: &Config, identity: &Identity, records: &Records, now: UnixTime) {
-    // `owner pending` reports queue problems; an installation that predates owners has no such queue.
+    // `owner pending` reports queue problems.
     status.applications = read_applications(config, &identity.root.sha256(), now).without_revoked(records).open.len();
     if status.applications > 0 {
         let count = pluralize(u64::try_from(status.applications).unwrap_or(u64::MAX), "person");
@@ -354,7 +354,7 @@ fn check_journal(status: &mut Status, config: &Config, records: &Records) {
 fn check_audit(status: &mut Status, config: &Config, records: &Records, now: UnixTime) {
     status.audit = records.audit_log_anchors().last();
     // The worker's log reports problems with the owners' queue.
-    let Ok(Some(queue)) = OwnerQueue::open(config) else { return };
+    let Ok(queue) = OwnerQueue::open(config) else { return };
     let bytes = queue.read_request(&OwnerFile::AuditHead).ok().flatten();
     let claimed = bytes.and_then(|bytes| AuditHeadFile::from_bytes(&bytes).ok());
     if let Some(Err(error)) = claimed.map(|claimed| audit::new_anchor_if_due(records, claimed.chain, now)) {
@@ -383,7 +383,7 @@ fn check_queues_and_liveness(status: &mut Status, config: &Config, now: UnixTime
                 .to_owned(),
         );
     }
-    let owners = OwnerQueue::open(config).ok().flatten();
+    let owners = OwnerQueue::open(config).ok();
     for path in blocking_directories(&queue.responses)
         .into_iter()
         .chain(owners.iter().flat_map(|owners| blocking_directories(&owners.responses)))

@@ -1,4 +1,4 @@
-//! A read-only preview of the next turn's decisions, which `pending` shows and `admit` acts on.
+//! A read-only preview of the next turn's decisions, which `pending` shows and `approve` acts on.
 
 use lucia_proto::base::ids::{NodeId, TaskId};
 use lucia_proto::base::names::Hostname;
@@ -18,11 +18,11 @@ use crate::{controller_journal, error_chain};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Outlook {
-    /// `admit` is needed.
+    /// `approve` is needed.
     AwaitsAdmission,
-    /// An owner's signed order or `admit` is needed.
+    /// An owner's signed order or `approve` is needed.
     AwaitsOwner,
-    /// `admit --replaces` is needed.
+    /// `approve --replaces` is needed.
     AwaitsReplacement,
     /// `rename` is needed.
     AwaitsRename,

@@ -9,7 +9,6 @@ use lucia_daemon::exit::{CONFIG, Exit};
 use lucia_daemon::failure::Failure;
 use lucia_daemon::process::disable_core_dumps_and_ptrace;
 use lucia_daemon::random;
-use lucia_proto::base::code::Code;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::Clock;
 use lucia_proto::node::agent::KeyStorage;
@@ -121,7 +120,7 @@ fn call_error_to_exit(error: &CallError) -> Exit {
 pub(super) fn run_discover(root: &Root, storage: KeyStorage, json: bool, timeout: Duration) -> Result<(), Exit> {
     let mut session = InstallerSession::open(root, "discover", Some(storage))?;
     let inventory = inventory::gather(root)?;
-    let mut running = system_marker::is_installed_system(&session.state)?;
+    let running = system_marker::is_installed_system(&session.state)?;
     let fingerprint = session.key.public().fingerprint();
     let node_id = fingerprint.node_id();
     if !json {
@@ -133,12 +132,6 @@ pub(super) fn run_discover(root: &Root, storage: KeyStorage, json: bool, timeout
         loop {
             let error = match discover_once(&mut session.client, &inventory, running).await {
                 Ok(found) => return Ok(found),
-                // An older controller rejects this member and approves an installation instead. This machine decides
-                // what to do with that approval, and no disk is erased.
-                Err(error) if running && error.code() == Some(Code::InvalidBody) => {
-                    running = false;
-                    continue;
-                }
                 Err(error) => error,
             };
             let pause = session.backoff.next_delay(RetryPolicy::for_error(&error), error.retry_after());

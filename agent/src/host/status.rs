@@ -187,7 +187,7 @@ pub struct OwnersStatus {
     pub believed: bool,
     /// The owners in the roster.
     pub owners: Vec<OwnerName>,
-    /// Always true; the previous agent version reads it.
+    /// Always true. After a rollback, version 0.4 cannot read the file without it.
     pub decide: bool,
     /// The latest worker time; `None` if none has arrived since the agent started.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -29,8 +29,8 @@ const START_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
 /// How many starts in the history may be early ones. Without a limit, a controller could fake freezes until the start that an owner
 /// kept has left the history, and that owner's decision would then stop this machine.
 const EARLY_STARTS_MAX: usize = FORMER_STARTS_MAX / 2;
-/// An early start's id ends in this many zero bytes. A new member of `starts.json` would cost version 0.3 its
-/// history after a rollback.
+/// An early start's id ends in this many zero bytes. A new member of `starts.json` would cost the former
+/// release its history after a rollback.
 const EARLY_ZERO_BYTES: usize = 4;
 
 /// `starts.json`.
@@ -199,7 +199,7 @@ mod tests {
         assert_eq!(rotations, [4, 0, 0, 0, 0, 0, 4]);
         let file: std::collections::BTreeMap<String, serde_json::Value> =
             state.read_json_or_ignore(StateFile::Starts).unwrap();
-        assert!(file.keys().eq(["answered", "formerStarts", "startId"]), "version 0.3 reads no other member");
+        assert!(file.keys().eq(["answered", "formerStarts", "startId"]), "the former release reads no other member");
     }
 
     #[test]

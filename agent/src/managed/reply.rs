@@ -4,7 +4,6 @@ use lucia_proto::base::digest::Digest;
 use lucia_proto::base::extensions::Extensions;
 use lucia_proto::base::names::Hostname;
 use serde::Deserialize;
-use serde::de::IgnoredAny;
 use serde_json::Value;
 
 /// [`lucia_proto::node::heartbeat::HeartbeatReply`], with its orders still unparsed.
@@ -14,9 +13,6 @@ pub(super) struct LenientReply {
     /// Always true.
     #[serde(rename = "accepted")]
     _accepted: bool,
-    /// Unsigned keys from an older controller. Accepted but ignored: keys come only from signed orders.
-    #[serde(default, rename = "sshKeys")]
-    _unsigned: IgnoredAny,
     /// The chain value for the next heartbeat.
     pub(super) chain: Option<Digest>,
     #[serde(default)]
@@ -37,35 +33,21 @@ mod tests {
     use lucia_proto::node::heartbeat::HeartbeatReply;
 
     use super::*;
-    use crate::keys::tests::key_line;
 
     fn parse_reply(text: &str) -> Result<LenientReply, JsonError> {
         json::from_str(text, 64 * 1024, JSON_DEPTH_MAX)
     }
 
     #[test]
-    fn unsigned_keys_from_older_controller_are_ignored() {
-        let old = include_str!("../../../tests/vectors/heartbeat-reply-keys.json");
-        assert!(old.contains("sshKeys"));
-        assert!(parse_reply(old).is_ok_and(|reply| reply._accepted && reply.orders.is_none()));
-        for keys in ["null", "1", "[]", r#""root""#, "{}", r#"{"root":["../x"]}"#, r#"{"alice":{"alice":[]}}"#] {
-            let reply = parse_reply(&format!(r#"{{"accepted":true,"sshKeys":{keys},"frozen":true}}"#));
-            assert!(reply.is_ok_and(|reply| reply._accepted && reply.frozen), "{keys}");
-        }
-        // Text that the protocol forbids invalidates the whole reply, even in this member.
-        let good = key_line(1);
-        for bad in [
-            format!(r#"{{"al\u0000ice":["{good}"]}}"#),
-            format!(r#"{{"alice":["{good}"],"alice":[]}}"#),
-            format!(r#"{{}},"sshKeys":{{"alice":["{good}"]}}"#),
-        ] {
-            assert!(parse_reply(&format!(r#"{{"accepted":true,"sshKeys":{bad}}}"#)).is_err(), "{bad}");
-        }
-        // A newer controller's additions go in their own member and are harmless.
+    fn only_extensions_may_have_unknown_members() {
         assert!(
             parse_reply(r#"{"accepted":true,"extensions":{"version":"9.0.0"}}"#).is_ok_and(|reply| reply._accepted)
         );
-        for bad in [r#"{"accepted":true,"extensions":[]}"#, r#"{"accepted":true,"more":1}"#, r#"{"sshKeys":{}}"#] {
+        for bad in [
+            r#"{"accepted":true,"extensions":[]}"#,
+            r#"{"accepted":true,"more":1}"#,
+            r#"{"accepted":true,"sshKeys":{}}"#,
+        ] {
             assert!(parse_reply(bad).is_err(), "{bad}");
         }
     }

@@ -86,9 +86,7 @@ pub struct ExecutedOrder {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct OrderRecord {
-    /// 2 until the first job order, then 3; 4 from the first dated state order, or kind that version 0.3 does not
-    /// know.
-    schema_version: u8,
+    schema_version: u64,
     memory: OrderMemory,
     /// When an earlier record was lost. Orders issued before then may be older than those that were in force.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -208,7 +206,7 @@ impl OrderRecord {
 
     const fn new(memory: OrderMemory, lost_at: Option<UnixTime>) -> Self {
         Self {
-            schema_version: 2,
+            schema_version: StateFile::Orders.newest_format(),
             memory,
             lost_at,
             is_loss_undated: false,
@@ -234,7 +232,7 @@ impl OrderRecord {
             Ok(Some(bytes)) => {
                 let old = json::from_slice::<RecordV1>(&bytes, NODE_ORDERS_MAX, JSON_DEPTH_MAX).map(Self::from);
                 match old.or_else(|_| json::from_slice(&bytes, NODE_ORDERS_MAX, JSON_DEPTH_MAX)) {
-                    Ok(record) => LoadedRecord::Found(Box::new(Self::with_whole_sets_adopted(record))),
+                    Ok(record) => LoadedRecord::Found(Box::new(Self::into_newest_format(record))),
                     Err(error) => broken(error.to_string()),
                 }
             }
@@ -252,7 +250,7 @@ impl OrderRecord {
 
     /// Returns the format in which it is written.
     #[must_use]
-    pub const fn format(&self) -> u8 {
+    pub const fn format(&self) -> u64 {
         self.schema_version
     }
 
@@ -296,15 +294,7 @@ impl OrderRecord {
         }
         let floor = next.memory.worker_time_lower_bound();
         next.stops.retain(|stop| stop.until >= floor);
-        if !next.jobs.is_empty() || !next.stops.is_empty() {
-            next.schema_version = next.schema_version.max(3);
-        }
-        // The file names kinds, and an agent cannot read one that it does not know.
-        if order.head().kind > OrderKind::LAST_OF_BASELINE {
-            next.schema_version = 4;
-        }
         if change.is_some() {
-            next.schema_version = 4;
             next.states.push(signed.clone());
             next.drop_unused_state_orders();
         }
@@ -327,9 +317,9 @@ impl OrderRecord {
     }
 
     /// Gives each key of version 0.3's whole sets its own entry in the log, older than any dated order.
-    fn with_whole_sets_adopted(mut self) -> Self {
+    fn into_newest_format(mut self) -> Self {
+        self.schema_version = StateFile::Orders.newest_format();
         for id in self.memory.take_revision_orders() {
-            self.schema_version = 4;
             let Some(Body::SshKey(set)) = self.states.iter().find(|order| order.id() == id).and_then(verified_body)
             else {
                 // What it installed stays, as after a loss.

@@ -530,7 +530,7 @@ impl OrderInbox {
     }
 
     fn may_write(&self, record: &OrderRecord) -> bool {
-        crate::release::may_write_orders_format(&self.root, record.format().into())
+        crate::release::may_write_orders_format(&self.root, record.format())
     }
 
     fn refresh_ordered_keys(&mut self) {

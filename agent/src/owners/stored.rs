@@ -13,7 +13,7 @@ struct StoredRoster {
     /// Kept even when the roster itself is no longer trusted; [`roster::accept_unless_rollback`] decides whether it still counts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     mark: Option<TakenRoster>,
-    /// Always true: otherwise the previous agent version would accept unsigned SSH keys.
+    /// Always true. After a rollback, version 0.4 cannot read the file without it.
     owned: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     roster: Option<SignedRoster>,

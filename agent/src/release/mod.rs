@@ -48,8 +48,6 @@ pub const PACKAGE: &str = "package";
 const OLDEST_PACKAGE: &str = "0.4.0";
 /// The first version that carries out `update-agent`, and so the oldest that can have staged a node which does.
 pub const FIRST_WITH_UPDATES: &str = "0.4.0";
-/// The newest format of `orders.json` in version 0.3, whose `release.json` lists no formats.
-const ORDERS_FORMAT_OF_0_3: u64 = 3;
 
 /// Returns Debian's name for the architecture that this program runs on.
 #[must_use]
@@ -116,7 +114,6 @@ pub fn may_write_orders_format(root: &Root, format: u64) -> bool {
     if !is_past_switch(root) {
         return true;
     }
-    read_manifest(root, FORMER).is_none_or(|former| {
-        format <= former.formats.get(StateFile::Orders.as_str()).copied().unwrap_or(ORDERS_FORMAT_OF_0_3)
-    })
+    read_manifest(root, FORMER)
+        .is_none_or(|former| format <= former.formats.get(StateFile::Orders.as_str()).copied().unwrap_or(1))
 }

@@ -157,7 +157,7 @@ impl ReleaseStore {
         let mut history = self.history.clone();
         match supervision {
             Supervision::Trial(cause) => {
-                // Version 0.3 has no watcher, and its manifest names no package.
+                // A stored release whose manifest names no package cannot watch a trial.
                 self.link(WATCHER, if former.oldest_package.is_some() { &former.id } else { &new.id })?;
                 history.begin_trial(new.into(), former.into(), cause, now);
             }

@@ -86,7 +86,6 @@ impl Controller {
                  setup again"
                     .to_owned()
             }
-            Some(Code::NotFound) => "it is too old for a connector; upgrade lucia-controller".to_owned(),
             Some(Code::TooManyRequests) => "it has had too many calls from this address; try again shortly".to_owned(),
             Some(code) => format!("it refused the call ({}); see its log", code.as_str()),
         };

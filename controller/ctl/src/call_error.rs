@@ -51,7 +51,6 @@ problems! {
             ["run luciactl login again"];
         Key(text: String, hint: String, code: &'static str, exit: u8) = *code, *exit, ["{text}"], ["{hint}"];
         SessionEnded = "", FAILED, ["the read-only session has ended"], ["run luciactl account session start"];
-        OldController = "controller_too_old", FAILED, ["the controller is too old for this command"], ["upgrade lucia-controller"];
         Silent = "", UNAVAILABLE, ["the controller did not respond in time"], ["check its log: journalctl -u lucia-controller"];
         Strange(why: String) = "answer_invalid", FAILED, ["invalid response from the controller ({})", escape(why)],
             ["{VERSION_HINT}"];
@@ -114,17 +113,12 @@ impl CallError {
         }
     }
 
-    /// Adapts the error for a call that an older controller lacks.
-    pub(crate) fn map_not_found_to_old_controller(self) -> Self {
-        if self.refusal_code() == Some(Code::NotFound) { Self::OldController } else { self }
-    }
-
     /// Returns how far an order got, given that this call was submitting its signature. `luciactl sign` would
     /// send it again with these arguments.
     pub(crate) fn to_signing_outcome(&self, args: String) -> SigningOutcome {
         match self {
             _ if self.refusal_code() == Some(Code::DraftNotFound) => SigningOutcome::DraftGone,
-            Self::Refused(_) | Self::OldController => SigningOutcome::Rejected(args),
+            Self::Refused(_) => SigningOutcome::Rejected(args),
             Self::NoSocket(..)
             | Self::Resolve(..)
             | Self::NameRefused(_)

@@ -384,23 +384,21 @@ impl Client {
     pub(crate) async fn fetch_stacks(&self) -> Result<Vec<NodeStacks>, CallError> {
         let split =
             |StacksView { nodes, next, .. }| (nodes.to_vec(), nodes.iter().map(|node| node.stacks.len()).sum(), next);
-        let fetched = self.fetch_node_rows(PeopleCall::Stacks, split, |node| &node.hostname).await;
-        fetched.map_err(CallError::map_not_found_to_old_controller)
+        self.fetch_node_rows(PeopleCall::Stacks, split, |node| &node.hostname).await
     }
 
     /// Fetches what every node reports of its states, by name.
     pub(crate) async fn fetch_states(&self) -> Result<Vec<NodeStates>, CallError> {
         let split =
             |StatesView { nodes, next, .. }| (nodes.to_vec(), nodes.iter().map(|node| node.lines.len()).sum(), next);
-        let fetched = self.fetch_node_rows(PeopleCall::States, split, |node| &node.hostname).await;
-        fetched.map_err(CallError::map_not_found_to_old_controller)
+        self.fetch_node_rows(PeopleCall::States, split, |node| &node.hostname).await
     }
 
     /// Asks the worker for its time, and waits a few seconds for the answer.
     pub(crate) async fn fetch_worker_time(&self, nonce: &Digest) -> Result<WorkerTimeView, CallError> {
         let call =
             Call::new(PeopleCall::WorkerTime, &"", &format!("?nonce={nonce}&wait={}", WORKER_TIME_WAIT_MAX.as_secs()))?;
-        self.send_with_rate_limit_retry(call).await?.parse_json().map_err(CallError::map_not_found_to_old_controller)
+        self.send_with_rate_limit_retry(call).await?.parse_json()
     }
 
     /// Fetches the events after `after`. With `long_poll`, waits up to 25 s for one.
@@ -452,13 +450,13 @@ impl Client {
         extract_answer: fn(QueryView) -> Option<T>,
     ) -> Result<T, CallError> {
         let form = QueryForm { kind, body: json::to_string(body).map_err(malformed_response)? };
-        let view = self.post(PeopleCall::Ask, node, &form).await.map_err(CallError::map_not_found_to_old_controller)?;
+        let view = self.post(PeopleCall::Ask, node, &form).await?;
         extract_answer(view).ok_or_else(|| malformed_response("it answers a different request"))
     }
 
     /// Fetches the updates of every node, worst first.
     pub(crate) async fn fetch_updates(&self) -> Result<UpdatesView, CallError> {
-        self.call(PeopleCall::Updates, &"").await.map_err(CallError::map_not_found_to_old_controller)
+        self.call(PeopleCall::Updates, &"").await
     }
 
     pub(crate) async fn fetch_usage_history(
@@ -468,7 +466,7 @@ impl Client {
         max_points: usize,
     ) -> Result<HistoryView, CallError> {
         let call = Call::new(PeopleCall::History, node, &format!("?after={}&limit={max_points}", from.secs()))?;
-        self.send_with_rate_limit_retry(call).await?.parse_json().map_err(CallError::map_not_found_to_old_controller)
+        self.send_with_rate_limit_retry(call).await?.parse_json()
     }
 
     pub(crate) async fn submit_signature(

@@ -15,7 +15,6 @@ mod files;
 mod input;
 mod join_tokens;
 mod keys;
-mod old_spellings;
 mod orders;
 mod output;
 mod problem;
@@ -58,9 +57,7 @@ fn main() -> ExitCode {
         output::print_note("luciactl: that is a secret token. To trust its issuer, give --issuer the public key");
         return exit::USAGE.into();
     }
-    let command = args::command();
-    let line = old_spellings::to_current_spelling(&command, std::env::args_os().collect());
-    let args = match command.try_get_matches_from(line).and_then(|matches| Args::from_arg_matches(&matches)) {
+    let args = match args::command().try_get_matches().and_then(|matches| Args::from_arg_matches(&matches)) {
         Ok(args) => args,
         Err(mut error) => {
             args::correct_tips(&mut error);

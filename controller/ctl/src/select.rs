@@ -40,7 +40,7 @@ pub(crate) struct NodeChoice {
     #[arg(value_name = "NODES")]
     pub(crate) nodes: Vec<String>,
     /// The same as NODES. Can be repeated.
-    #[arg(long, alias = "nodes", value_name = "NODE", value_delimiter = ',')]
+    #[arg(long, value_name = "NODE", value_delimiter = ',')]
     pub(crate) node: Vec<String>,
     /// Choose the nodes that have this label. Repeat it to require several labels.
     #[arg(long, value_name = "KEY=VALUE")]

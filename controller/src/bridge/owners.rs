@@ -70,7 +70,7 @@ impl OwnerQueue {
     /// Opens the worker's directory.
     ///
     /// # Errors
-    /// An older worker has not created it, or it cannot be trusted.
+    /// It is missing, or it cannot be trusted.
     pub(crate) fn open_answer_dir(&self) -> Result<AnswerDir, DirError> {
         self.responses.open()
     }

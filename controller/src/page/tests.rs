@@ -122,7 +122,6 @@ fn node_line() -> NodeLine {
         last_seen_at: Some(time(NOW - 10)),
         certificate_expires_at: Some(time(NOW + 5 * 24 * 3600)),
         frozen: false,
-        keys_skipped: Vec::new(),
         attention: None,
         removing: false,
         failed_units: None,
@@ -248,7 +247,8 @@ fn node_states(has_keys: bool) -> lucia_people::states::NodeStates {
     let conditions = ["revoked", "orphaned", "skipped", "ordered", "installed"];
     let lines: Vec<_> = conditions.into_iter().filter(|_| has_keys).map(line).collect();
     let reported_at = has_keys.then_some(at);
-    let node = serde_json::json!({"nodeId": id, "hostname": node_line().hostname, "hasOldAgent": false, "reportedAt": reported_at, "lines": lines});
+    let node =
+        serde_json::json!({"nodeId": id, "hostname": node_line().hostname, "reportedAt": reported_at, "lines": lines});
     serde_json::from_value(node).unwrap()
 }
 

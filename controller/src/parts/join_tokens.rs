@@ -94,8 +94,7 @@ impl JoinTokens {
     /// # Errors
     /// `join_token_refused`; `node_worker_unavailable` until the worker has published its list.
     pub fn check_any_token_exists(&self) -> Result<(), Refusal> {
-        let message =
-            "The enrollment worker has not published its join tokens. It is not running, or needs an upgrade.";
+        let message = "The enrollment worker has not published its join tokens. Check that it is running.";
         let list = self.people.join_tokens().ok_or_else(|| Refusal::new(Code::NodeWorkerUnavailable, message))?;
         if list.payload().entries.is_empty() { Err(token_refusal("the fleet has no join tokens")) } else { Ok(()) }
     }

@@ -20,10 +20,8 @@ use serde::{Deserialize, Serialize};
 use super::document::{Document, DocumentKind, check_own_key};
 use super::sql::{Table, Write};
 
-/// The format of jobs and later kinds. The others have format 1.
-const JOBS_FORMAT: u64 = 2;
-/// The format of kinds that name files, or no node.
-const FILES_FORMAT: u64 = 3;
+/// The format in which rows are written. Those before it lack only optional members.
+const FORMAT: u64 = 3;
 /// A [`NodeJob`] with the longest reason.
 const NODE_JOB_MAX: usize = 512 + 4 * MESSAGE_MAX;
 
@@ -55,7 +53,7 @@ pub(crate) struct OrderRow {
     /// The controller's outcome.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) controller: Option<Outcome>,
-    /// Its place among the orders signed in the same second. Format 1 keeps it in memory only.
+    /// Its place among the orders signed in the same second. Rows of format 1 lack it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) sequence: Option<u64>,
     /// The nodes on which its job has started or ended.
@@ -129,11 +127,6 @@ pub(crate) struct NodeJob {
     pub(crate) summary: Option<JobSummary>,
 }
 
-/// Whether this kind is stored in format 1.
-fn predates_jobs(kind: OrderKind) -> bool {
-    !kind.is_job() && kind != OrderKind::ExecStop
-}
-
 impl WaveStop {
     /// Stored rows are compared with this, so its text must not change.
     pub(crate) fn by_restore() -> Self {
@@ -144,7 +137,7 @@ impl WaveStop {
 impl OrderRow {
     pub(crate) const fn new(draft: Draft, drafted_by: Label, at: UnixTime) -> Self {
         Self {
-            schema_version: 1,
+            schema_version: FORMAT,
             draft,
             signatures: Vec::new(),
             drafted_by,
@@ -158,15 +151,6 @@ impl OrderRow {
             jobs: BTreeMap::new(),
             verdicts: BTreeMap::new(),
             wave: None,
-        }
-    }
-
-    /// The same row in the format of its kind.
-    pub(crate) fn with_format_for(self, kind: OrderKind) -> Self {
-        let without_files = if predates_jobs(kind) { 1 } else { JOBS_FORMAT };
-        Self {
-            schema_version: if kind.has_files() || !kind.names_nodes() { FILES_FORMAT } else { without_files },
-            ..self
         }
     }
 
@@ -205,21 +189,20 @@ impl OrderRow {
 
     /// Returns the write that stores it.
     pub(crate) fn put(&self, id: &OrderId) -> Result<Write, Failure> {
-        let sequence = self.sequence.filter(|_| self.schema_version >= JOBS_FORMAT);
-        Self::KIND.put(id, &Self { sequence, ..self.clone() })
+        Self::KIND.put(id, &Self { schema_version: FORMAT, ..self.clone() })
     }
 }
 
 impl Document for OrderRow {
     type Key = OrderId;
     const KIND: DocumentKind = DocumentKind {
-        format: FILES_FORMAT,
+        format: FORMAT,
         ..DocumentKind::new(Table::Orders, DRAFT_ROW_MAX + ORDER_NODES_MAX * NODE_JOB_MAX, "only this order is lost")
     };
     const ROWS_MAX: usize = DRAFTS_MAX;
 
     fn check(&self, id: &OrderId) -> Result<(), Cause> {
-        if !(1..=FILES_FORMAT).contains(&self.schema_version) {
+        if !(1..=FORMAT).contains(&self.schema_version) {
             return Err(OutOfBounds { field: "schemaVersion", rule: "1 to 3" }.into());
         }
         check_own_key(&OrderId::from_head_json(&self.draft.head_json), id)?;

@@ -104,9 +104,6 @@ fn alternative_path_spelling_looks_unknown() {
     let site = Site::new();
     let unknown = site.send(&request("GET", "/api/nodes/nothing", &[], ""));
     assert_eq!((unknown.status, unknown.code().as_str()), (404, "not_found"));
-    // A luciactl from before the baseline asks for this path, and prints the message.
-    let former = site.send(&request("GET", "/api/host/intents", &[], ""));
-    assert!(former.status == 404 && former.body.contains("upgrade"), "{}", former.body);
     for path in [
         "/api/nodes/0123456789ABCDEF0123456789ABCDEF/challenge".to_owned(),
         format!("/api/nodes/%2e%2e/nodes/{ID}/challenge"),

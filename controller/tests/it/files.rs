@@ -61,17 +61,6 @@ fn download_sends_the_bytes_from_the_offset() {
 }
 
 #[test]
-fn the_baseline_is_not_shown_agent_updates() {
-    let site = Site::new();
-    let (_node, code) = (Machine::managed(&site, 7), order_update(&site, b"archive").verification_code());
-    let is_listed_for = |client| {
-        let call = request("GET", PeopleCall::Drafts.path(), &[("User-Agent", client)], "");
-        exchange(&mut site.operator(), &call).unwrap().body.contains(code.as_str())
-    };
-    assert_eq!(["luciactl/0.3.0", "luciactl/0.4.0"].map(is_listed_for), [false, true]);
-}
-
-#[test]
 fn surplus_download_gets_503_until_stalled_readers_are_dropped() {
     let site = Site::with_settings("", Timeouts { idle: Duration::from_secs(4), ..Timeouts::default() });
     let (node, content) = (Machine::managed(&site, 7), vec![b'x'; 4 * CHUNK_MAX]);

@@ -186,12 +186,10 @@ fn scripts_and_output_are_hidden_from_viewers_and_tokens() {
     for row in PeopleCall::ALL.iter().filter(|row| row.method() == "GET" && row.member_access().is_some()) {
         let path = row.path().replace("{id}", node.id().as_str()).replace("{code}", order.verification_code().as_str());
         let path = path.replace("{name}", "saved");
-        for path in [&path, &path.replace("/orders", "/intents")] {
-            assert!(!shows(call(&site, &world.victor, "GET", path, "")), "{path}");
-            assert!(!shows(call(&site, &without_logs, "GET", path, "")), "{path}");
-            assert!(!shows(call(&site, &of_viewer, "GET", path, "")), "{path}");
-            assert!(!shows(with_token(&site, &token, "GET", path, "")), "{path}");
-        }
+        assert!(!shows(call(&site, &world.victor, "GET", &path, "")), "{path}");
+        assert!(!shows(call(&site, &without_logs, "GET", &path, "")), "{path}");
+        assert!(!shows(call(&site, &of_viewer, "GET", &path, "")), "{path}");
+        assert!(!shows(with_token(&site, &token, "GET", &path, "")), "{path}");
         shown.extend(shows(call(&site, &world.bob, "GET", &path, "")).then_some(*row));
         shown_with_logs.extend(shows(call(&site, &with_logs, "GET", &path, "")).then_some(*row));
     }

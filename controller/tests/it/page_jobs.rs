@@ -43,7 +43,7 @@ fn beat(site: &Site, world: &OrderWorld, node: &Machine, accepted: &[OrderId]) -
     let mut beat = json!(node.heartbeat_report());
     beat["startId"] = json!(START);
     beat["features"] = json!(agent::supported_features());
-    beat["extensions"] = json!(agent::heartbeat_extensions("0.3.0", &policy).with(agent::KEYS_SKIPPED, "admin <b>"));
+    beat["extensions"] = json!(agent::heartbeat_extensions("0.4.0", &policy));
     beat["orders"] = json!({"bundleVersion": world.bundle.bundle().version, "rosterVersion": world.roster.version(), "outcomes": outcomes});
     let beat: Heartbeat = serde_json::from_str(&beat.to_string()).unwrap();
     let reply: HeartbeatReply = node.node_call(site, Endpoint::Heartbeat, node.sign(site, &beat)).read();
@@ -237,7 +237,7 @@ mod system {
             browser.click("#labels-form button");
             browser.wait_for_text(labels);
         }
-        browser.wait_for_text("lucia-node-agent join --ssh-account admin");
+        
         browser.screenshot("job-labels");
         browser.run("scrollTo(0, 0)");
         take_screenshots(&browser, "server");

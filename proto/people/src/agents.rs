@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
-use lucia_proto::base::names::{AccountName, Hostname};
+use lucia_proto::base::names::Hostname;
 use lucia_proto::base::text::{escape, format_duration};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::agent::{self, AgentVersion, SupportedKinds};
@@ -15,16 +15,6 @@ use lucia_proto::node::heartbeat::{HeartbeatFields, Message};
 use lucia_proto::orders::OrderKind;
 use lucia_proto::owners::policy::Rule;
 use serde::{Deserialize, Serialize};
-
-/// The maximum number of accounts with skipped keys shown for one node.
-pub const KEYS_SKIPPED_MAX: usize = 32;
-
-/// Returns the accounts whose ordered SSH keys a node does not install. Words that are not account names are dropped.
-#[must_use]
-pub fn accounts_with_skipped_ssh_keys(heartbeat: &HeartbeatFields) -> Vec<AccountName> {
-    let words = heartbeat.extensions.get(agent::KEYS_SKIPPED).unwrap_or_default().split(' ');
-    words.filter_map(|word| word.parse().ok()).take(KEYS_SKIPPED_MAX).collect()
-}
 
 /// Response of `GET /api/host/agents`.
 #[serde_with::skip_serializing_none]

@@ -23,7 +23,7 @@ use crate::states::StateLine;
 use crate::thresholds::Thresholds;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::{LEAF_BACKDATE, LEAF_LIFETIME};
-use lucia_proto::base::names::{AccountName, Hostname};
+use lucia_proto::base::names::Hostname;
 use lucia_proto::base::text::{escape, format_duration};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::agent_update::UpdateStage;
@@ -94,8 +94,6 @@ pub enum Finding {
     Refused(String),
     /// It asked for Choria credentials, and got none for this reason.
     Unprovisioned(String),
-    /// Its agent is version 0.3, and does not install the SSH keys that were ordered for this account.
-    KeysSkipped(AccountName),
     /// One of its states differs from the orders, or needs a review.
     State(Hostname, Box<StateLine>),
     /// It may have more states than it reports, for this reason.
@@ -223,12 +221,6 @@ impl fmt::Display for Finding {
             Self::Renaming(renaming) => renaming.fmt(f),
             Self::Refused(why) => write!(f, "the worker refuses to issue its certificate: {why}"),
             Self::Unprovisioned(why) => write!(f, "it got no Choria credentials when it last asked: {why}"),
-            Self::KeysSkipped(account) => write!(
-                f,
-                "the SSH keys of {account} are not installed: the account does not exist on the node, or root has not \
-                 allowed keys for it. For a local account, run as root on the node: lucia-node-agent join --ssh-account \
-                 {account}"
-            ),
             Self::State(name, line) => f.write_str(&line.describe_difference(name)),
             Self::Stack(name, problem) => f.write_str(&problem.describe(name)),
             Self::StatesUnknown(why) => {
@@ -279,7 +271,6 @@ impl Finding {
             Self::Renaming(renaming) => renaming.summary(),
             Self::Refused(_) => "certificate refused by the worker".to_owned(),
             Self::Unprovisioned(_) => "Choria credentials not renewed".to_owned(),
-            Self::KeysSkipped(account) => format!("SSH keys of {account} not installed"),
             Self::State(_, line) => line.summarize_difference(),
             Self::Stack(_, problem) => problem.summary(),
             Self::StatesUnknown(_) => "SSH keys unknown".to_owned(),
@@ -334,7 +325,6 @@ fn node_findings(input: &DiagnosisInput<'_>, now: UnixTime) -> Vec<Finding> {
     if failed || detail.is_some() {
         found.push(Finding::Directory(detail, failed));
     }
-    found.extend(node.keys_skipped.iter().cloned().map(Finding::KeysSkipped));
     let failed_units = node.failed_units.filter(|count| *count > 0 && node.state == Liveness::Online);
     found.extend(failed_units.map(|count| Finding::FailedUnits(node.hostname.clone(), count)));
     found.extend((node.systemd_unreachable && node.state == Liveness::Online).then_some(Finding::SystemdUnreachable));

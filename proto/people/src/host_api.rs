@@ -14,7 +14,7 @@ use lucia_proto::base::bounded::{List, Text};
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::{NodeId, StartId, TaskId};
 use lucia_proto::base::limits::{MESSAGE_MAX, WINDOW_MAX};
-use lucia_proto::base::names::{AccountName, DiskId, Hostname};
+use lucia_proto::base::names::{DiskId, Hostname};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::journal::{CloneDecisionRow, FrozenRow, Instance, NameChange};
 use lucia_proto::node::agent::KeyStorage;
@@ -292,10 +292,6 @@ pub struct NodeLine {
     pub frozen: bool,
     /// Its directory state at the last heartbeat; absent without a directory.
     pub directory: Option<DirectoryState>,
-    /// Accounts whose ordered SSH keys the node does not install, according to its last heartbeat.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[cfg_attr(feature = "test-support", schemars(with = "Vec<lucia_proto::orders::Subject>"))]
-    pub keys_skipped: Vec<AccountName>,
     /// How many systemd units have failed, according to its last heartbeat. Absent if zero or not reported.
     pub failed_units: Option<u32>,
     /// Set if its agent cannot reach systemd, so that `failedUnits` is unknown.
@@ -418,7 +414,7 @@ pub struct NodeView {
     pub updates: Option<Updates>,
     /// Its disks and network interfaces, at the last heartbeat.
     pub usage: Option<UsageDetail>,
-    /// Its container runtime, at the last heartbeat; absent if that is unknown, as with an older agent.
+    /// Its container runtime, at the last heartbeat; absent if that is unknown.
     pub runtime: Option<RuntimeView>,
     /// Whether it has a Docker engine.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

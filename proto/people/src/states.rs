@@ -57,8 +57,6 @@ pub struct NodeStates {
     pub node_id: NodeId,
     /// Its name.
     pub hostname: Hostname,
-    /// Whether its agent is version 0.3, which reports nothing and knows only whole sets of keys.
-    pub has_old_agent: bool,
     /// When it last confirmed its report; absent if it has sent none, so that what it has is unknown.
     pub reported_at: Option<UnixTime>,
     /// Why it may have more than it reports.
@@ -71,7 +69,7 @@ impl NodeStates {
     /// Returns whether the node's lines are all that it has.
     #[must_use]
     pub const fn is_fully_reported(&self) -> bool {
-        self.reported_at.is_some() && self.problem.is_none() && !self.has_old_agent
+        self.reported_at.is_some() && self.problem.is_none()
     }
 }
 

@@ -169,11 +169,11 @@ pub struct RolloutDrafts {
 }
 
 impl RolloutDrafts {
-    /// Returns the form to send: a long script once per wave would not fit. A short body stays, as 0.3 needs it.
+    /// Returns the form to send: a long script once per wave would not fit.
     #[must_use]
     pub fn without_repeated_bodies(&self) -> Self {
         let mut short = self.clone();
-        short.drafts.iter_mut().skip(1).filter(|wave| wave.body.len() > 256).for_each(|wave| wave.body.clear());
+        short.drafts.iter_mut().skip(1).for_each(|wave| wave.body.clear());
         short
     }
 

@@ -363,7 +363,7 @@ pub const LISTED_JOIN_TOKENS_MAX: usize = 2 * JOIN_TOKENS_MAX;
 
 /// How long the controller holds a `requests` call: under the idle timeout of common proxies.
 pub const REQUESTS_LONG_POLL: Duration = Duration::from_secs(25);
-/// The same in a large fleet, so that waiting takes fewer calls than heartbeats do. Agents of 0.3 give up after 40 s.
+/// The same in a large fleet, so that waiting takes fewer calls than heartbeats do. Agents give up soon after.
 pub const REQUESTS_LONG_POLL_MAX: Duration = Duration::from_secs(35);
 /// Shortest time between two heartbeats of an agent. With the next two it adds up to [`PROOFS_PER_SECOND`].
 pub const HEARTBEAT_GAP: Duration = Duration::from_millis(200);

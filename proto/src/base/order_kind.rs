@@ -68,11 +68,6 @@ order_kinds! {
     JoinToken = "join-token";
 }
 
-impl OrderKind {
-    /// The last kind that version 0.3 knows. Later kinds compare as greater.
-    pub const LAST_OF_BASELINE: Self = Self::InstallUpdates;
-}
-
 checked_text! {
     /// An order kind unknown to this version, as named in a roster or a node's policy. It allows nothing here.
     LaterKind, BadLaterKind, "an order kind from a later version: a-z first, then up to 63 of a-z, 0-9 and -",

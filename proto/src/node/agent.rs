@@ -1,9 +1,8 @@
 //! What an agent reports about itself in each heartbeat: its version, its features, and the orders that its machine's
 //! policy allows.
 //!
-//! The version and rules are sent in `extensions`, so that an older controller accepts them. The controller only sends
-//! what an agent has declared: an order only if its kind is among the features, and a member of a reply's `extensions`
-//! only if [`EXTENSIONS`] is.
+//! The version and rules are sent in `extensions`. The controller only sends what an agent has declared: an order only if
+//! its kind is among the features, and a member of a reply's `extensions` only if [`EXTENSIONS`] is.
 
 use serde::{Deserialize, Serialize};
 
@@ -23,12 +22,9 @@ pub const EXTENSIONS: &str = "extensions";
 pub const RUNTIME_CHECK: &str = "runtime-check";
 /// The feature of an agent whose key is sealed with a TPM. This is the node's own word, not attestation.
 const SEALED_KEY: &str = "sealed-key";
-/// The kinds supported by an agent that predates features in heartbeats.
+/// The kinds that a node without a policy file allows.
 pub const LEGACY_KINDS: [OrderKind; 3] = [OrderKind::SshKey, OrderKind::CloneDecision, OrderKind::RemoveIdentity];
 
-/// The member of a heartbeat's `extensions` that lists, space-separated, the accounts whose ordered SSH keys are not
-/// installed. Only agents of version 0.3 send it.
-pub const KEYS_SKIPPED: &str = "keys.skipped";
 /// The member of a heartbeat's `extensions` that holds the release of the running kernel.
 pub const KERNEL: &str = "kernel";
 /// The member of a heartbeat's `extensions` that holds the number of failed systemd units, in decimal. Absent if zero.
@@ -165,15 +161,7 @@ impl SupportedKinds {
     #[must_use]
     pub fn from_features(features: &Features) -> Self {
         let named = features.names().filter_map(|name| OrderKind::from_name(name.as_str()));
-        let before = features.is_empty().then_some(LEGACY_KINDS).into_iter().flatten();
-        let states = if features.has(STATES) { STATES_BIT } else { 0 };
-        Self(named.chain(before).fold(states, |bits, kind| bits | kind_bit(kind)))
-    }
-
-    /// Returns whether the agent takes dated state orders. One of version 0.3 takes revisions instead.
-    #[must_use]
-    pub const fn reads_dated_states(self) -> bool {
-        self.0 & STATES_BIT != 0
+        Self(named.fold(0, |bits, kind| bits | kind_bit(kind)))
     }
 
     /// Returns whether this kind is supported.
@@ -187,9 +175,7 @@ const fn kind_bit(kind: OrderKind) -> u32 {
     1 << kind as u32
 }
 
-const STATES_BIT: u32 = 1 << 31;
-
-const _: () = assert!(OrderKind::ALL.len() < 32);
+const _: () = assert!(OrderKind::ALL.len() <= 32);
 
 #[cfg(test)]
 mod tests {
@@ -198,13 +184,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn supported_kinds_follow_features_or_legacy_default() {
+    fn supported_kinds_follow_features() {
         let (ours, none) = (supported_features(), Features::default());
         assert!(ours.has(EXTENSIONS) && !none.has(EXTENSIONS));
         for kind in OrderKind::ALL {
             let node = kind.executors().contains(&Actor::Node);
             assert_eq!(SupportedKinds::from_features(&ours).contains(*kind), node, "{kind:?}");
-            assert_eq!(SupportedKinds::from_features(&none).contains(*kind), LEGACY_KINDS.contains(kind), "{kind:?}");
+            assert!(!SupportedKinds::from_features(&none).contains(*kind), "{kind:?}");
             assert!(!LEGACY_KINDS.contains(kind) || node, "{kind:?}");
         }
     }

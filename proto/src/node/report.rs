@@ -383,8 +383,7 @@ pub struct Discover {
     pub purpose: Purpose,
     /// The machine's hardware.
     pub inventory: crate::node::inventory::HardwareInventory,
-    /// Set by an installed system: the machine joins as it is, and no disk is erased. An installer omits this member,
-    /// as older versions do.
+    /// Set by an installed system: the machine joins as it is, and no disk is erased. An installer omits this member.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub running: bool,
 }

@@ -4,8 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::bounded::{List, Text};
 
-/// The feature of an agent that can send the heartbeat's `usage` and `updates.detail`. An older controller refuses those, so
-/// the agent sends them only while the last reply's `extensions` had a member of this name.
+/// The feature of an agent that can send the heartbeat's `usage` and `updates.detail`. It sends them only while the last
+/// reply's `extensions` had a member of this name.
 pub const DETAILS: &str = "details";
 
 /// Where a file system is mounted.

@@ -35,7 +35,7 @@ pub enum Terms {
     },
     /// Sets or revokes a state. Of two orders about one subject, the one with the later `issuedAt` wins.
     State,
-    /// Sets a state the way version 0.3 did. Only agents of that version accept it.
+    /// Sets a state the way version 0.3 did. Only stored orders have it.
     Revision {
         /// The subject of the state.
         subject: Subject,

@@ -94,9 +94,9 @@ codes! {
     AlreadyInForce = "already_held", "no action needed: this order is already in force";
     /// An order that was signed later decides about its subject.
     Overridden = "older_revision", "no action needed if the later order is correct; otherwise give a new order";
-    /// A different order with the same revision is in force. Only agents of version 0.3 send this.
+    /// A different order with the same revision is in force. Only stored outcomes have this.
     RevisionConflict = "revision_conflict", "upgrade the agent on the node, then sign the order again";
-    /// The revision is too far ahead of the current one. Only agents of version 0.3 send this.
+    /// The revision is too far ahead of the current one. Only stored outcomes have this.
     RevisionLeap = "revision_leap", "upgrade the agent on the node, then sign a new order";
     /// A revocation lost to an order that was signed after it.
     LaterGrant = "later_grant", "check who granted it again (luciactl keys list), then revoke it again";
@@ -266,7 +266,7 @@ pub enum OrderRefusal {
         now: UnixTime,
     },
     /// It has a revision, as in version 0.3.
-    #[error("the order sets a whole state, as version 0.3 did; upgrade luciactl and sign it again")]
+    #[error("the order sets all keys of an account; grant or revoke each key instead")]
     WholeSet,
     /// See [`OrderCode::MemoryFull`].
     #[error("the record of past orders is full")]
@@ -302,7 +302,6 @@ impl OrderRefusal {
             Self::AlreadyInForce => OrderCode::AlreadyInForce,
             Self::Overridden => OrderCode::Overridden,
             Self::LaterGrant => OrderCode::LaterGrant,
-            // A controller of version 0.3 knows this code.
             Self::WholeSet => OrderCode::NotPossible,
             Self::MemoryFull => OrderCode::MemoryFull,
         }

@@ -26,7 +26,7 @@ use crate::pki::x509::ParsedCertificate;
 const TAG: &[u8] = b"lucia-bundle-v1\n";
 /// The form of Janus.
 const NO_TAG: &[u8] = b"";
-/// The extension that has the [`CaCutoff`], in seconds since 1970. Agents of version 0.3 ignore it.
+/// The extension that has the [`CaCutoff`], in seconds since 1970.
 const CUTOFF: &str = "casRevokedBefore";
 /// The extension that has the version of the first bundle with that cutoff.
 const CUTOFF_SINCE: &str = "casRevokedSince";

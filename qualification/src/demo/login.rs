@@ -91,7 +91,7 @@ pub(super) fn run_scenario(demo: &mut RunningDemo, page: Option<&Page>, screen: 
 fn wait_for_directory(site: &mut Site, managed: &ManagedNode, screen: &Timeline) -> Result<(), DemoError> {
     let id = managed.node_id.clone();
     site.wait("a heartbeat that reports directory Ready", DELIVERY_WAIT, |site| {
-        let view: NodeView = site.ctl_json(&["node", id.as_str()]).ok()?;
+        let view: NodeView = site.ctl_json(&["nodes", "show", id.as_str()]).ok()?;
         view.directory.filter(|report| report.state == DirectoryState::Ready).map(drop)
     })?;
     let group = run_on(&managed.node, &["getent", "-s", "sss", "group", "lucia-owners"])?;

@@ -65,7 +65,7 @@ impl ManagedNode {
 pub(super) fn install(site: &mut Site, screen: &Timeline) -> Result<StagedMachine, DemoError> {
     let installer = boot_installer(site, screen)?;
     let installer_boot = installer.boot_id().to_owned();
-    site.ctl(&["window", "open", "--minutes", "15"])?;
+    site.ctl(&["machines", "open", "--minutes", "15"])?;
     screen.print_entry(Actor::Operator, "luciactl machines open --minutes 15");
 
     screen.print_entry(Actor::Console, "lucia-node-agent discover");
@@ -90,7 +90,8 @@ pub(super) fn install(site: &mut Site, screen: &Timeline) -> Result<StagedMachin
     screen.print_entry(Actor::Console, &format!("lucia-node-agent wait-install\n{line}"));
 
     let (code, hex, disk) = (code.to_string(), fingerprint.to_string(), disk.to_string());
-    let approve = ["approve", &code, "--fingerprint", &hex, "--hostname", HOSTNAME, "--disk", &disk, "--yes"];
+    let approve =
+        ["machines", "approve", &code, "--fingerprint", &hex, "--hostname", HOSTNAME, "--disk", &disk, "--yes"];
     site.ctl_as_owner(&approve)?;
     screen.print_entry(
         Actor::Person,
@@ -275,7 +276,7 @@ fn check_late_directory(site: &mut Site, screen: &Timeline) -> Result<(), DemoEr
 /// Waits until the controller has this many heartbeats from the node.
 pub(super) fn wait_for_heartbeat(site: &mut Site, id: &NodeId, number: usize) -> Result<NodeView, DemoError> {
     site.wait("a heartbeat", HEARTBEAT_WAIT, |site| {
-        site.ctl_json::<NodeView>(&["node", id.as_str()]).ok().filter(|view| view.samples.len() >= number)
+        site.ctl_json::<NodeView>(&["nodes", "show", id.as_str()]).ok().filter(|view| view.samples.len() >= number)
     })
 }
 

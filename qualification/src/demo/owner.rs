@@ -32,14 +32,14 @@ pub(super) fn add_first_owner(site: &mut Site, screen: &Timeline) -> Result<(), 
     laid.map_err(|err| DemoError::Io { path: site.place.path(MACHINE), err })?;
     let root = site.place.root_file().to_string_lossy().into_owned();
     let url = format!("https://{NAME}:8443");
-    let login = ["--json", "login", "--controller", &url, "--root", &root, "--name", OWNER, "--no-wait"];
+    let login = ["--json", "login", &url, "--root", &root, "--name", OWNER, "--no-wait"];
     let application: LoginOutput = parse_json(&site.ctl_as_owner(&login)?)?;
     let (code, hex) = (application.verification_code.to_string(), application.fingerprint.to_string());
     let [first, second] = application.fingerprint.display_rows();
     screen.print_entry(
         Actor::Person,
         &format!(
-            "luciactl login --controller {url} --root root.pem --name {OWNER}\n\
+            "luciactl login {url} --root root.pem --name {OWNER}\n\
              code         {code}\nfingerprint  {first}\n             {second}"
         ),
     );
@@ -52,7 +52,8 @@ pub(super) fn add_first_owner(site: &mut Site, screen: &Timeline) -> Result<(), 
         Actor::Worker,
         &format!("lucia-enrollment-worker owner approve {code} \\\n--fingerprint {hex}\n{output}"),
     );
-    let roster = site.wait("the roster on her computer", SHORT_TIMEOUT, |site| site.ctl_as_owner(&["owners"]).ok())?;
+    let roster =
+        site.wait("the roster on her computer", SHORT_TIMEOUT, |site| site.ctl_as_owner(&["account", "owners"]).ok())?;
     screen.print_entry(Actor::Person, &format!("luciactl account owners\n{roster}"));
     Ok(())
 }

@@ -79,7 +79,7 @@ impl Page {
         let code = page.wait_for_code("passkey-code")?;
         page.save_screenshots("passkey")?;
         screen.print_entry(Actor::Browser, &format!("created a passkey, code {code}"));
-        site.ctl_as_owner(&["passkey", "approve", &code, "--yes"])?;
+        site.ctl_as_owner(&["account", "passkey", "approve", &code, "--yes"])?;
         screen.print_entry(Actor::Person, &format!("luciactl account passkey approve {code}"));
         browser.navigate("/sign-in")?;
         browser.click("[data-act='sign-in']")?;

@@ -34,7 +34,7 @@ pub(super) struct SecondMachine {
 impl SecondMachine {
     /// Boots the machine and runs discovery. It then waits for approval, as an installer does.
     pub(super) fn boot(site: &Site, screen: &Timeline) -> Result<Self, DemoError> {
-        site.ctl(&["window", "open", "--minutes", "60"])?;
+        site.ctl(&["machines", "open", "--minutes", "60"])?;
         let installer = boot_second_installer(site)?;
         let shown = run_on(&installer, &[AGENT, "discover"])?;
         screen.print_entry(

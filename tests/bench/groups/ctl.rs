@@ -41,7 +41,7 @@ pub(crate) fn measure(bin: &Path, size: Size, figures: &mut Figures) -> Result<(
             Ok(median)
         };
         let with_key = median(&["nodes", "--passphrase-file", &passphrase])?;
-        ctl(&["session", "start", "--passphrase-file", &passphrase])?;
+        ctl(&["account", "session", "start", "--passphrase-file", &passphrase])?;
         Ok((median(&["nodes"])?, with_key))
     })?;
     figures.add(

@@ -204,7 +204,7 @@ impl SharedSite {
         size: Size,
         figures: &mut Figures,
     ) -> Result<(), Failure> {
-        fleet.site.ctl(&["window", "open", "--minutes", "10"])?;
+        fleet.site.ctl(&["machines", "open", "--minutes", "10"])?;
         let log_bytes = || self.query_number("SELECT pg_current_wal_insert_lsn() - '0/0'");
         let (changes, before, mut times) = (size.count(SPARE_MACHINES), log_bytes()?, Vec::new());
         for number in count..count + changes {

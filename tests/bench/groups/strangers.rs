@@ -83,7 +83,7 @@ async fn measure_memory(bin: &Path, size: Size, figures: &mut Figures) -> Result
         node.heartbeat().await?;
         nodes.push(node);
     }
-    site.ctl(&["window", "open", "--minutes", "30"])?;
+    site.ctl(&["machines", "open", "--minutes", "30"])?;
     for half in [PartialRequest::Buffers, PartialRequest::Discovery] {
         let sent = flood_with_strangers(&target, half, Instant::now() + size.time(LOAD)).await;
         let most = if controller.has_ended() { limit } else { peak_memory(controller.pid())? };
@@ -107,7 +107,7 @@ async fn measure_discovery(bin: &Path, size: Size, figures: &mut Figures) -> Res
     let (site, _worker) = default_site(bin).await?;
     let _controller = site.start("lucia-controller", &["run", "--config", &site.file("controller.toml")])?;
     let target = await_controller(&site).await?;
-    site.ctl(&["window", "open", "--minutes", "30"])?;
+    site.ctl(&["machines", "open", "--minutes", "30"])?;
     let mut flood = JoinSet::new();
     let source = target.from_source(IpAddr::V4(Ipv4Addr::new(127, 4, 0, 1)));
     for number in 0..size.count(FLOODING) {

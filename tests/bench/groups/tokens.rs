@@ -30,7 +30,7 @@ pub(crate) fn measure(bin: &Path, size: Size, figures: &mut Figures) -> Result<(
     let count = size.count(100);
     let seconds = Driver::enrolled(bin, 0)?.drive(move |runtime, fleet| {
         runtime.block_on(async {
-            fleet.site.ctl(&["window", "close"])?;
+            fleet.site.ctl(&["machines", "close"])?;
             let token = Signer::approved(fleet).await?.create_join_token(&fleet.site, count, None).await?;
             let roots = (0..count).map(|number| prepare_server(&fleet.site, number)).collect::<Result<Vec<_>, _>>()?;
             let began = Instant::now();

@@ -34,7 +34,7 @@ async fn start_site(test: &str) -> RunningSite {
     std::fs::write(site.file("controller.toml"), format!("{settings}[metrics]\nlisten = \"{metrics}\"\n")).unwrap();
     let services = Some(site.up().await.unwrap());
     let target = Dialer::new(site.address, CONTROLLER_NAME, &site.root_pem().unwrap()).unwrap();
-    site.ctl(&["machines", "window", "open", "--minutes", "60"]).unwrap();
+    site.ctl(&["machines", "open", "--minutes", "60"]).unwrap();
     let node = join_node(&site, &target, 0).await;
     RunningSite { services, site, target, node }
 }

@@ -171,7 +171,7 @@ async fn agent_survives_latency_and_black_hole() {
     let bin = programs_dir();
     let site = Site::create(&bin, "faults-line", 16, "journal").unwrap();
     let (_worker, _controller) = site.up().await.unwrap();
-    site.ctl(&["window", "open", "--minutes", "30"]).unwrap();
+    site.ctl(&["machines", "open", "--minutes", "30"]).unwrap();
     let target = Dialer::new(site.address, CONTROLLER_NAME, &site.root_pem().unwrap()).unwrap();
     let nodes =
         [join_node(&site, &target, 1).await, join_node(&site, &target, 2).await, join_node(&site, &target, 3).await];

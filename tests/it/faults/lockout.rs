@@ -56,7 +56,7 @@ impl Fixture {
     }
 
     async fn join(&self, source: [u8; 4], number: u32) -> SimNode {
-        self.site.ctl(&["window", "open", "--minutes", "5"]).unwrap();
+        self.site.ctl(&["machines", "open", "--minutes", "5"]).unwrap();
         join_node(&self.site, &self.dialer(source), number).await
     }
 
@@ -73,7 +73,7 @@ impl Fixture {
         fs::set_permissions(self.site.file("ada/passphrase"), fs::Permissions::from_mode(0o600)).unwrap();
         let url = format!("https://localhost:{}", self.site.address.port());
         let [root, worker] = ["worker/ca/root.pem", "worker.toml"].map(|file| self.site.file(file));
-        let login = ["--json", "login", "--controller", &url, "--root", &root, "--name", "ada", "--no-wait"];
+        let login = ["--json", "login", &url, "--root", &root, "--name", "ada", "--no-wait"];
         let login: Value = serde_json::from_slice(&self.run_as_owner(&login).unwrap()).unwrap();
         let [code, fingerprint] = ["verificationCode", "fingerprint"].map(|field| login[field].as_str().unwrap());
         let approve = ["owner", "approve", code, "--fingerprint", fingerprint, "--config", &worker];

@@ -37,12 +37,12 @@ async fn controller_survives_descriptor_exhaustion() {
     let crowd: Vec<_> = (0..200).map_while(|_| TcpStream::connect(site.address).ok()).collect();
     assert!(crowd.len() > 64, "{} connections only", crowd.len());
     // A change needs a descriptor too. It either succeeds, or is refused without a trace.
-    let opened = site.ctl(&["window", "open", "--minutes", "30"]).is_ok();
+    let opened = site.ctl(&["machines", "open", "--minutes", "30"]).is_ok();
     let during = fs::read(site.dir.path().join("controller/onboarding/state.json")).unwrap();
     assert!(opened || during == before, "half a change");
     drop(crowd);
     assert!(is_up(&target).await, "{}", few.output());
-    site.ctl(&["window", "open", "--minutes", "30"]).unwrap();
+    site.ctl(&["machines", "open", "--minutes", "30"]).unwrap();
     few.terminate();
     drop(worker);
     let output = few.output();
@@ -86,7 +86,7 @@ async fn controller_out_of_memory_keeps_its_state() {
             let _ = stream.write_all(&[b' '; 16 * 1024]).await;
             crowd.push(stream);
             if crowd.len() % 20 == 0 {
-                acknowledged += u64::from(site.ctl(&["window", "open", "--minutes", "30"]).is_ok());
+                acknowledged += u64::from(site.ctl(&["machines", "open", "--minutes", "30"]).is_ok());
             }
         }
         let alive = !small.has_ended();
@@ -102,7 +102,7 @@ async fn controller_out_of_memory_keeps_its_state() {
     }
     println!("{}", ends.join("\n"));
     let (worker, controller) = site.up().await.unwrap();
-    site.ctl(&["window", "open", "--minutes", "30"]).unwrap();
+    site.ctl(&["machines", "open", "--minutes", "30"]).unwrap();
     drop((worker, controller));
     site.run("lucia-controller", &["doctor", "--config", &config]).unwrap();
 }

@@ -35,7 +35,7 @@ async fn resumed_controller_writes_nothing_after_takeover() {
     let bin = programs_dir();
     let site = Site::create(&bin, "faults-takeover", 16, "journal").unwrap();
     let (mut worker, mut first) = site.up().await.unwrap();
-    site.ctl(&["window", "open", "--minutes", "30"]).unwrap();
+    site.ctl(&["machines", "open", "--minutes", "30"]).unwrap();
     let target = Dialer::new(site.address, CONTROLLER_NAME, &site.root_pem().unwrap()).unwrap();
     let mut node = join_node(&site, &target, 1).await;
     worker.terminate();
@@ -61,7 +61,7 @@ async fn resumed_controller_writes_nothing_after_takeover() {
     assert!(is_up(&second_target).await, "{}", second.output());
     let socket = site.file("second.sock");
     let ask = |args: &[&str]| site.run("luciactl", &[&["--socket", &socket], args].concat());
-    ask(&["window", "open", "--minutes", "20"]).unwrap();
+    ask(&["machines", "open", "--minutes", "20"]).unwrap();
     suspend(&second);
 
     let state = || {
@@ -72,7 +72,7 @@ async fn resumed_controller_writes_nothing_after_takeover() {
     };
     let before = state();
     first.signal(Signal::SIGCONT);
-    let refused = site.ctl(&["window", "open", "--minutes", "5"]);
+    let refused = site.ctl(&["machines", "open", "--minutes", "5"]);
     assert!(refused.is_err(), "it changed a state that is not its own any more");
     let status = first.wait_for_exit();
     assert!(status.is_some_and(|status| !status.success()), "{status:?}: {}", first.output());
@@ -84,7 +84,7 @@ async fn resumed_controller_writes_nothing_after_takeover() {
     assert!(before == after, "it wrote: {:?} {:?}", names(&before), names(&after));
 
     second.signal(Signal::SIGCONT);
-    ask(&["window", "close"]).unwrap();
+    ask(&["machines", "close"]).unwrap();
     let mut moved = node.moved_to(&second_target).await.unwrap();
     assert_eq!(moved.heartbeat().await.unwrap().status, 200);
     second.terminate();

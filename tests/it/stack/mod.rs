@@ -158,7 +158,7 @@ impl Stack {
 
 /// The window is closed after each start.
 fn open_window(site: &Site) {
-    site.ctl(&["window", "open", "--minutes", "30"]).unwrap();
+    site.ctl(&["machines", "open", "--minutes", "30"]).unwrap();
 }
 
 async fn join(site: &Site, target: &Dialer, number: u32) -> (SimNode, TaskId) {
@@ -180,7 +180,18 @@ async fn approved(site: &Site, target: &Dialer, number: u32) -> (SimNode, TaskId
     let fingerprint = node.key.public().fingerprint();
     let (shown, whole) = (fingerprint.verification_code().to_string(), fingerprint.to_string());
     let hostname = node.hostname.to_string();
-    let approval = ["approve", &shown, "--fingerprint", &whole, "--hostname", &hostname, "--disk", "sim-disk", "--yes"];
+    let approval = [
+        "machines",
+        "approve",
+        &shown,
+        "--fingerprint",
+        &whole,
+        "--hostname",
+        &hostname,
+        "--disk",
+        "sim-disk",
+        "--yes",
+    ];
     site.ctl(&approval).unwrap();
     let task = node.install().await.unwrap();
     (node, task)

@@ -70,7 +70,7 @@ async fn body_flood_stays_within_memory_limit() {
     }
     for is_open in [false, true] {
         if is_open {
-            site.ctl(&["window", "open", "--minutes", "30"]).unwrap();
+            site.ctl(&["machines", "open", "--minutes", "30"]).unwrap();
         }
         let end = Instant::now() + PHASE;
         let mut living = JoinSet::new();

@@ -142,8 +142,7 @@ fn verify_chain(ledger: &Ledger, mut lines: impl BufRead) -> Result<VerifiedExpo
 /// `audit accept`: accepts the controller's current audit log once its line count is confirmed.
 fn accept_current_log(config: &Config, confirmed_lines: Option<u64>) -> VerbResult {
     let (home, mut ledger) = open_ledger(config)?;
-    let queue = OwnerQueue::open(config)?;
-    let bytes = queue.map(|queue| queue.read_request(&OwnerFile::AuditHead)).transpose()?.flatten();
+    let bytes = OwnerQueue::open(config)?.read_request(&OwnerFile::AuditHead)?;
     let none = || Exit::failed("the controller has not reported the length of its audit log; start it, then try again");
     let claimed = AuditHeadFile::from_bytes(&bytes.ok_or_else(none)?)?.chain;
     let count = pluralize(claimed.entries, "line");

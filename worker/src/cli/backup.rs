@@ -200,7 +200,7 @@ pub(super) fn read_last_restore(config: &Config) -> Result<Option<Restore>, Exit
 }
 
 fn read_revision(config: &Config) -> Option<Digest> {
-    let read = || OwnerQueue::open(config).ok()??.read_response(&known_file_name(MAINTENANCE_FILE), QUEUE_FILE_MAX);
+    let read = || OwnerQueue::open(config).ok()?.read_response(&known_file_name(MAINTENANCE_FILE), QUEUE_FILE_MAX);
     let bytes = as_state_dir_owner(config, || Ok(read())).ok()??;
     MaintenanceFile::from_bytes(&bytes).ok().map(|file| file.revision)
 }

@@ -29,7 +29,7 @@ pub(super) enum NodeVerb {
     /// Show the queued requests and what each is waiting for.
     Pending(Output),
     /// Approve a new machine, after comparing its fingerprint with its own screen.
-    #[command(name = "approve", alias = "admit")]
+    #[command(name = "approve")]
     Admit {
         /// The verification code on the machine's screen.
         code: String,
@@ -188,7 +188,7 @@ fn check_admissible(row: &SurveyRow, replaces: Option<&str>) -> Result<(), Strin
 
 fn record_admission(state_dir: &StateDir, ledger: &mut Ledger, row: &SurveyRow, now: UnixTime) -> VerbResult {
     let mut transaction = begin_transaction(state_dir, ledger)?;
-    // Another `admit` may have come first.
+    // Another `approve` may have come first.
     if let Some(known) = transaction.records().node(&row.node_id) {
         return describe_known_node(known, &row.fingerprint);
     }

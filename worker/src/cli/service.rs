@@ -97,8 +97,8 @@ fn run_service(settings_path: &Path) -> VerbResult {
         if let Ok(queue) = Queue::open(worker.config()) {
             queue.dirs_to_watch().for_each(|dir| watch.add_directory(dir));
         }
-        if let Ok(Some(owners)) = OwnerQueue::open(worker.config()) {
-            owners.dir_to_watch().into_iter().for_each(|dir| watch.add_directory(dir));
+        if let Ok(owners) = OwnerQueue::open(worker.config()) {
+            watch.add_directory(owners.dir_to_watch());
         }
         let summary = worker.run_cycle(now())?;
         debug!(?summary, "turn");

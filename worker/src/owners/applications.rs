@@ -144,10 +144,7 @@ pub fn read_applications(config: &Config, fleet: &Digest, now: UnixTime) -> Appl
 }
 
 fn scan_queue(config: &Config, fleet: &Digest, now: UnixTime) -> Result<Applications, Failure> {
-    let older = "the controller has no owner-requests directory, so it is too old to support owners. Upgrade it to this \
-         worker's version, then run: systemd-tmpfiles --create";
-    let queue =
-        OwnerQueue::open(config)?.filter(OwnerQueue::controller_supports_owners).ok_or_else(|| Failure::new(older))?;
+    let queue = OwnerQueue::open(config)?;
     let mut names = queue.scan()?.applications;
     let mut found = Applications::default();
     if let Some(more) = names.len().checked_sub(APPLICATIONS_MAX).filter(|more| *more > 0) {
@@ -183,7 +180,6 @@ fn is_rejected(queue: &OwnerQueue, file: &OwnerFile, applicant: &Applicant) -> b
 /// The answer cannot be written.
 pub fn publish_rejection(config: &Config, applicant: &Applicant) -> Result<(), Failure> {
     let queue = OwnerQueue::open(config)?;
-    let Some(queue) = queue else { return Err(Failure::new("the controller has no owner-requests directory")) };
     let answer = RejectionFile { schema_version: Version, application: applicant.file };
     let bytes = answer.to_bytes()?;
     let name = file_name(&OwnerFile::Application(applicant.owner.clone()));

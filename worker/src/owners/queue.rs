@@ -1,7 +1,5 @@
 //! The owners' two directories under the controller's `nodes`, read as untrusted input. The rules are those of
 //! [`crate::queue`].
-//!
-//! A controller without support for owners has no `owner-requests`, so there is nothing to read.
 
 use lucia_durable::{DirError, DirRules, FileName, FileRules, Owner, PrivateDir, ReadError};
 use lucia_proto::base::ids::NodeId;
@@ -26,7 +24,7 @@ const RESPONSES: &str = "owner-responses";
 /// The open directories.
 #[derive(Debug)]
 pub struct OwnerQueue {
-    requests: Option<PrivateDir>,
+    requests: PrivateDir,
     /// Where answers go.
     pub responses: PrivateDir,
     rules: FileRules,
@@ -60,42 +58,29 @@ pub fn file_name(owner_file: &OwnerFile) -> FileName {
 }
 
 impl OwnerQueue {
-    /// Opens the directories. Returns `None` if the installation predates owners and does not have them.
+    /// Opens the directories.
     ///
     /// # Errors
-    /// One violates the rules, or only the answers directory is missing.
-    pub fn open(config: &Config) -> Result<Option<Self>, DirError> {
+    /// One is missing or violates the rules.
+    pub fn open(config: &Config) -> Result<Self, DirError> {
         let rules = controller_dir_rules(config);
         let nodes = open_controller_nodes_dir(config)?;
-        let requests = match nodes.subdir(&known_file_name(REQUESTS), rules) {
-            Err(DirError::Missing { .. }) => None,
-            other => Some(other?),
-        };
+        let requests = nodes.subdir(&known_file_name(REQUESTS), rules)?;
         let ours = DirRules { owner: Owner::Us, ..rules };
         let responses = match nodes.subdir(&known_file_name(RESPONSES), ours) {
             // If one user runs both programs we can create it; otherwise the first error says what to do.
             Err(missing @ DirError::Missing { .. }) => {
-                match (nodes.create_subdir(&known_file_name(RESPONSES), ours), requests.is_some()) {
-                    (Ok(made), _) => made,
-                    (Err(_), true) => return Err(missing),
-                    (Err(_), false) => return Ok(None),
-                }
+                nodes.create_subdir(&known_file_name(RESPONSES), ours).or(Err(missing))?
             }
             other => other?,
         };
-        Ok(Some(Self { requests, responses, rules: controller_file_rules(config) }))
-    }
-
-    /// Returns whether the controller supports owners.
-    #[must_use]
-    pub fn controller_supports_owners(&self) -> bool {
-        self.requests.is_some()
+        Ok(Self { requests, responses, rules: controller_file_rules(config) })
     }
 
     /// Returns the directory to watch for new files.
     #[must_use]
-    pub fn dir_to_watch(&self) -> Option<&std::path::Path> {
-        self.requests.as_ref().map(PrivateDir::path)
+    pub fn dir_to_watch(&self) -> &std::path::Path {
+        self.requests.path()
     }
 
     /// Lists the requests directory.
@@ -103,8 +88,7 @@ impl OwnerQueue {
     /// # Errors
     /// It cannot be listed.
     pub fn scan(&self) -> Result<OwnerScan, DirError> {
-        let Some(requests) = &self.requests else { return Ok(OwnerScan { complete: true, ..OwnerScan::default() }) };
-        let listing = requests.list(SCAN_MAX)?;
+        let listing = self.requests.list(SCAN_MAX)?;
         let mut scan = OwnerScan { complete: listing.complete, ..OwnerScan::default() };
         for name in listing {
             match OwnerFile::from_file_name(name.as_str()) {
@@ -126,7 +110,6 @@ impl OwnerQueue {
     /// # Errors
     /// It cannot be read, or breaks a rule.
     pub fn read_request(&self, owner_file: &OwnerFile) -> Result<Option<Vec<u8>>, ReadError> {
-        let Some(requests) = &self.requests else { return Ok(None) };
         let max = match owner_file {
             OwnerFile::Application(_) => ApplicationFile::MAX,
             OwnerFile::Freshness(_) => FreshnessRequest::MAX,
@@ -135,7 +118,7 @@ impl OwnerQueue {
             OwnerFile::Provisioning(_) => ProvisioningFile::MAX,
             OwnerFile::AuditHead => AuditHeadFile::MAX,
         };
-        read_if_exists(requests, &file_name(owner_file), max, self.rules)
+        read_if_exists(&self.requests, &file_name(owner_file), max, self.rules)
     }
 
     /// Reads one of our own files, if it is intact.
@@ -157,11 +140,10 @@ impl OwnerQueue {
     /// # Errors
     /// The directory cannot be listed.
     pub fn orphaned_answers(&self) -> Result<Vec<FileName>, DirError> {
-        let Some(requests) = &self.requests else { return Ok(Vec::new()) };
         let answers = self.responses.list(SCAN_MAX)?.into_iter().filter(|name| {
             let is_answer = OwnerFile::from_file_name(name.as_str()).is_some();
             // When in doubt, delete nothing.
-            is_answer && !requests.exists(name).unwrap_or(true) && !self.is_blocked_by_directory(name)
+            is_answer && !self.requests.exists(name).unwrap_or(true) && !self.is_blocked_by_directory(name)
         });
         Ok(answers.take(ENTRIES_PER_CYCLE).collect())
     }

@@ -27,7 +27,7 @@ impl Site {
         for node in numbers.map(TestNode::new) {
             let (code, whole) = (node.fingerprint.verification_code().to_string(), node.fingerprint.to_string());
             if more.is_empty() {
-                site.run(&["admit", &code, "--fingerprint", &whole]).exit(0);
+                site.run(&["approve", &code, "--fingerprint", &whole]).exit(0);
             }
         }
         site.run(&["once"]).exit(0);
@@ -154,7 +154,7 @@ fn rekeyed_machine_regains_its_name_with_replaces() {
         let (old, new) = (TestNode::new(1), named(2, "n1"));
         let (code, whole) = (new.fingerprint.verification_code().to_string(), new.fingerprint.to_string());
         let admit = |replaces: &[&'static str]| {
-            let mut args = vec!["admit", code.as_str(), "--fingerprint", whole.as_str()];
+            let mut args = vec!["approve", code.as_str(), "--fingerprint", whole.as_str()];
             args.extend_from_slice(replaces);
             args
         };
@@ -185,7 +185,7 @@ fn rekeyed_machine_regains_its_name_with_replaces() {
         site.controller.approve(&free);
         site.controller.request_certificate(&free);
         let (code, whole) = (free.fingerprint.verification_code().to_string(), free.fingerprint.to_string());
-        let reply = site.run(&["admit", &code, "--fingerprint", &whole, "--replaces", "n3"]);
+        let reply = site.run(&["approve", &code, "--fingerprint", &whole, "--replaces", "n3"]);
         reply.expect(1, if more.is_empty() { "--replaces" } else { "admission = \"journal\"" });
     }
 }

@@ -50,7 +50,7 @@ fn a_node_is_admitted_by_code_and_whole_fingerprint() {
     let node = TestNode::new(1);
     let (code, fingerprint) = (node.fingerprint.verification_code().to_string(), node.fingerprint.to_string());
     site.run(&["pending"]).exit(0);
-    site.run(&["admit", &code, "--fingerprint", &fingerprint]).expect(1, "`lucia-enrollment-worker pending`");
+    site.run(&["approve", &code, "--fingerprint", &fingerprint]).expect(1, "`lucia-enrollment-worker pending`");
     site.controller.approve(&node);
     site.controller.request_certificate(&node);
     site.once().expect_counts(0, &[("awaiting", 1)]);
@@ -66,21 +66,21 @@ fn a_node_is_admitted_by_code_and_whole_fingerprint() {
 
     // Same code, another fingerprint, as an attacker could brute-force.
     let forged = format!("{}{}", &fingerprint[..12], "0".repeat(52));
-    site.run(&["admit", &code, "--fingerprint", &forged]).expect(1, "64 digits");
-    site.run(&["admit", "0000-0000-0000", "--fingerprint", &fingerprint])
+    site.run(&["approve", &code, "--fingerprint", &forged]).expect(1, "64 digits");
+    site.run(&["approve", "0000-0000-0000", "--fingerprint", &fingerprint])
         .expect(1, "`lucia-enrollment-worker pending`");
-    site.run(&["admit", "0000", "--fingerprint", &fingerprint]).expect(64, "CODE");
-    site.run(&["admit", &code, "--fingerprint", &fingerprint[..40]]).expect(64, "--fingerprint");
+    site.run(&["approve", "0000", "--fingerprint", &fingerprint]).expect(64, "CODE");
+    site.run(&["approve", &code, "--fingerprint", &fingerprint[..40]]).expect(64, "--fingerprint");
     site.once().expect_counts(0, &[("issued", 0)]);
 
     let typed = (code.to_uppercase(), fingerprint.to_uppercase());
-    let ran = site.run(&["admit", &typed.0, "--fingerprint", &typed.1]);
+    let ran = site.run(&["approve", &typed.0, "--fingerprint", &typed.1]);
     ran.expect(0, "n1").expect(0, node.node_id.as_str());
     assert_eq!(site.count_ledger_lines("admitted"), 1);
     // Both rows, pasted as they appear on screen.
     let rows = format!("{first}\n    {second}\n");
     for typed in [&fingerprint, &rows] {
-        site.run(&["admit", &code, "--fingerprint", typed]).exit(0);
+        site.run(&["approve", &code, "--fingerprint", typed]).exit(0);
     }
     assert_eq!(site.count_ledger_lines("admitted"), 1);
     site.once().expect_counts(0, &[("issued", 1)]);
@@ -190,7 +190,7 @@ fn usage_and_settings_have_their_own_exit_codes() {
     let site = Site::bare("");
     site.run(&["check-config"]).exit(0);
     site.run(&["dance"]).expect(64, "dance");
-    site.run(&["admit"]).expect(64, "CODE");
+    site.run(&["approve"]).expect(64, "CODE");
     assert_eq!(command().arg("--help").output().unwrap().status.code(), Some(0));
     let help = String::from_utf8(command().arg("--help").output().unwrap().stdout).unwrap();
     expect_file!["snapshots/help.txt"].assert_eq(&help);
@@ -359,7 +359,7 @@ fn admit_works_beside_a_running_worker() {
     let _daemon = Daemon::start(&site);
     next_message(&socket);
     let code = node.fingerprint.verification_code();
-    let ran = site.run(&["admit", code.as_str(), "--fingerprint", &node.fingerprint.to_string()]);
+    let ran = site.run(&["approve", code.as_str(), "--fingerprint", &node.fingerprint.to_string()]);
     ran.expect(0, "n1");
     read_messages_until(&socket, || site.controller.answer(&node.node_id).is_some());
     site.accept(&node);

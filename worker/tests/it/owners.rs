@@ -306,7 +306,7 @@ fn admission_mode_with_an_owner_is_enforced_and_shown() {
         }
         // A shell on this host controls the ledger, so the operator's command still works.
         let code = node.fingerprint.verification_code().to_string();
-        site.run(&["admit", &code, "--fingerprint", &node.fingerprint.to_string()]).expect(0, "n1");
+        site.run(&["approve", &code, "--fingerprint", &node.fingerprint.to_string()]).expect(0, "n1");
         site.once().expect_counts(0, &[("issued", 1)]);
     }
 }

@@ -41,8 +41,6 @@ pub(super) struct FakeFleet {
     answers: bool,
     /// Orders whose outcome has not arrived yet.
     orders: Vec<SignedOrder>,
-    /// Unsigned keys to send, as an older controller does.
-    unsigned: Option<Value>,
     frozen: bool,
     /// Every report from the node.
     reports: Vec<OrdersReport>,
@@ -54,7 +52,7 @@ impl FakeFleet {
     pub(super) fn new() -> Self {
         let owners = OrderWorld::new(start_time().minus(Duration::from_secs(30 * DAY)));
         let orders = Vec::new();
-        Self { owners, roster: true, answers: true, orders, unsigned: None, frozen: false, reports: Vec::new() }
+        Self { owners, roster: true, answers: true, orders, frozen: false, reports: Vec::new() }
     }
 
     pub(super) fn shared(self) -> SharedFleet {
@@ -106,9 +104,6 @@ impl FakeFleet {
             extensions: Extensions::default(),
         };
         let mut reply = serde_json::to_value(&reply).unwrap();
-        if let Some(unsigned) = &self.unsigned {
-            reply["sshKeys"] = unsigned.clone();
-        }
         FakeReply::Ok(json::to_string(&reply).unwrap())
     }
 }
@@ -151,29 +146,6 @@ fn copy_tree(from: &Path, to: &Path) {
 
 pub(super) fn accounts_with_keys(world: &DaemonFixture) -> Vec<String> {
     world.key_files().into_keys().collect()
-}
-
-/// Whatever an older or compromised controller sends alongside the orders.
-#[tokio::test(start_paused = true)]
-async fn unsigned_keys_in_a_reply_are_ignored() {
-    let good = key_line(77);
-    let unsigned = serde_json::json!({"bob": [good], "alice": [good], "mallory": []});
-    for roster in [false, true] {
-        for unsigned in [unsigned.clone(), serde_json::json!({}), Value::Null, "root".into(), serde_json::json!([1])] {
-            let world = DaemonFixture::with_directory(FakeRunner::new(succeed));
-            let mut fleet = FakeFleet::new();
-            (fleet.roster, fleet.answers, fleet.unsigned) = (roster, roster, Some(unsigned.clone()));
-            if roster {
-                fleet.order_key(grant_key(ALICE, 1, None));
-            }
-            let ran = world.run_in_fleet(&fleet.shared(), 100).await;
-            assert!(ran.status.heartbeats >= 3, "{unsigned}: heartbeats go on");
-            assert!(ran.status.refusals.is_empty(), "{unsigned}: {:?}", ran.status.refusals);
-            let installed: Vec<_> = world.key_files().into_iter().collect();
-            let signed = [(ALICE.to_owned(), format!("{}\n", key_line(1)))];
-            assert_eq!(installed, if roster { &signed[..] } else { &[] }, "{unsigned} {roster}");
-        }
-    }
 }
 
 #[tokio::test(start_paused = true)]

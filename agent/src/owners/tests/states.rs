@@ -214,19 +214,16 @@ fn new_owner_can_revoke_on_a_full_disk() {
 fn orders_that_the_former_release_cannot_store_wait() {
     let mut fixture = InboxFixture::ready();
     let root = fixture.scratch.root();
-    fixture.scratch.put("usr/lib/lucia/agent/lucia-node-agent", "version 0.3");
+    fixture.scratch.put("usr/lib/lucia/agent/lucia-node-agent", "a release that lists no formats");
     let new = crate::release::describe_own_program(b"new".into(), "0.4.0").unwrap();
     let cause = TrialCause { order_issued_at: None, job_unit: None, was_online: true };
     let mut store = ReleaseStore::lock(&root).unwrap();
     store.add(&new).unwrap();
     store.switch_to(new.manifest(), Supervision::Trial(cause), None, NOW).unwrap();
 
-    let [update, restart] = [OrderKind::UpdateAgent, OrderKind::Restart]
-        .map(|kind| fixture.sign(fixture.world.head(kind), &fixture.world.body(kind)));
-    let (before, waiting) = (fixture.state_files(), [fixture.grant(1), fixture.revocation(2, NOW), update]);
-    assert_eq!(waiting.each_ref().map(|order| fixture.deliver(order)), [None; 3]);
+    let (before, waiting) = (fixture.state_files(), [fixture.grant(1), fixture.revocation(2, NOW)]);
+    assert_eq!(waiting.each_ref().map(|order| fixture.deliver(order)), [None; 2]);
     assert_eq!((fixture.state_files(), fixture.accounts()), (before, vec![]));
-    assert_eq!(fixture.deliver(&restart), Some(None));
 
     store.end_trial(Verdict { outcome: TrialOutcome::Confirmed, at: NOW, after_seconds: None, reason: None }).unwrap();
     assert_eq!(fixture.deliver(&waiting[0]), None, "after a rollback, this agent would still be running here");

@@ -82,7 +82,7 @@ impl OwnerIdentity {
             return Ok(state.key.clone());
         }
         let (session, view) = match self.register_session(ReadScope::Fleet).await {
-            // An older controller, or a key that is not in the roster: the command goes on without a session.
+            // With a key that is not in the roster, the command goes on without a session.
             Err(CallError::Refused(_)) => return Ok(None),
             started => started?,
         };
@@ -139,7 +139,7 @@ impl OwnerIdentity {
         }
         let mut state = self.read_only.lock().await;
         state.file.ensure_dir_and_get_path()?;
-        let (session, view) = self.register_session(scope).await.map_err(CallError::map_not_found_to_old_controller)?;
+        let (session, view) = self.register_session(scope).await?;
         if let Some(former) = state.file.read().map(|loaded| loaded.session) {
             self.end_session(&former).await?;
         }

@@ -115,7 +115,7 @@ fn agent_row(agent: &AgentLine, with_release_id: bool) -> PrintedRow {
 enum SkipReason {
     Current,
     OnTrial,
-    OldAgent,
+    Unsupported,
     Forbidden,
     HigherVersion,
 }
@@ -129,7 +129,7 @@ impl SkipReason {
             return Some(if is_on_trial { Self::OnTrial } else { Self::Current });
         }
         match agent.obstacle_for(OrderKind::UpdateAgent) {
-            Some(Obstacle::Unsupported) => Some(Self::OldAgent),
+            Some(Obstacle::Unsupported) => Some(Self::Unsupported),
             Some(Obstacle::Forbidden) => Some(Self::Forbidden),
             Some(Obstacle::TwoOwners) | None => (is_higher && !update.downgrade).then_some(Self::HigherVersion),
         }
@@ -142,10 +142,7 @@ impl SkipReason {
             Self::OnTrial => {
                 format!("{version} is still on trial, and may be rolled back. To see the verdict: luciactl agents")
             }
-            Self::OldAgent => format!(
-                "the agent is too old to update itself. As root on the node, run `apt-get update && apt-get install \
-                 lucia-node-agent`. Once `luciactl agents` shows the upgrade as confirmed, run: {allow}"
-            ),
+            Self::Unsupported => "its agent cannot update itself. Upgrade lucia-node-agent there with apt.".to_owned(),
             Self::Forbidden => format!("the node's policy forbids it. To allow it, run as root on the node: {allow}"),
             Self::HigherVersion => format!("the agent is newer than {version}. To go back to it, add --downgrade."),
         }

@@ -82,9 +82,6 @@ pub(crate) struct Approve {
     /// Approve without asking, even if that erases a disk.
     #[arg(long)]
     yes: bool,
-    /// The old spelling of --yes for a disk.
-    #[arg(long, hide = true, conflicts_with = "yes", requires = "disk", value_parser = ["ERASE"])]
-    erase: Option<String>,
 }
 
 pub(super) async fn approve_machine(session: &Session, args: Approve) -> Result<(), Failure> {
@@ -133,7 +130,7 @@ pub(super) async fn approve_machine(session: &Session, args: Approve) -> Result<
     if admission.is_some() {
         sentence.push_str("\nIt also signs the order above.");
     }
-    confirm(&sentence, args.yes || args.erase.is_some()).map_err(|error| ended(error.into()))?;
+    confirm(&sentence, args.yes).map_err(|error| ended(error.into()))?;
     let confirmation = args.disk.as_ref().map(|_| ERASE.to_owned());
     let form = ApproveForm { hostname: args.hostname, disk_id: args.disk, confirmation, replaces };
     let view = client.post(PeopleCall::Approve, &machine.node_id, &form).await;

@@ -8,7 +8,6 @@ use lucia_proto::base::names::Hostname;
 
 use crate::client::Client;
 use crate::context::{self, Context, ContextArgs};
-use crate::old_spellings;
 use crate::output::write_stdout;
 use crate::problem::Failure;
 use crate::select::hostnames;
@@ -80,7 +79,6 @@ fn completion_script(invocation: &Invocation, shell: Shell) -> String {
 async fn node_name_completions(invocation: &Invocation, preceding_words: &[String], word: &str) -> Option<String> {
     let (head, start) = word.split_at_checked(word.rfind([',', '=']).map_or(0, |at| at + 1))?;
     let line = preceding_words.iter().cloned().chain([format!("{head}{CURSOR}")]);
-    let line = old_spellings::to_current_spelling(&invocation.command, line.map(Into::into).collect());
     let matches = invocation.command.clone().ignore_errors(true).try_get_matches_from(line).ok()?;
     expects_node_argument(&invocation.command, &matches).then_some(())?;
     let names = node_names(&ContextArgs::from_arg_matches(&matches).ok()?).await?;

@@ -12,8 +12,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use lucia_people::labels::LabelSelector;
-use lucia_people::states::NodeStates;
 use lucia_proto::base::bounded::KeyLabel;
 use lucia_proto::base::names::AccountName;
 use lucia_proto::base::text::parse_duration;
@@ -36,8 +34,6 @@ problems! {
     enum KeysError {
         NoNodes = "", USAGE, ["nothing was ordered: no nodes were chosen"], ["name them, or pass --node NODE, --label KEY=VALUE or --all"];
         NoLabel = "", USAGE, ["nothing was ordered: the key has no comment to use as its name"], ["pass --name TEXT"];
-        AmbiguousLabel = "ambiguous", USAGE, ["nothing was ordered: --label KEY=VALUE could name the key or choose more nodes"],
-            ["name the key with --name TEXT; --label then chooses nodes"];
     }
 }
 
@@ -109,9 +105,6 @@ pub(crate) struct RemoveKey {
 pub(crate) struct KeyOrderOptions {
     #[command(flatten)]
     nodes: NodeChoice,
-    /// Version 0.3's spelling of --label, which never named the key.
-    #[arg(long, hide = true, conflicts_with_all = ["nodes", "all"])]
-    node_label: Vec<LabelSelector>,
     /// Print the order's code and exit after signing.
     #[arg(long)]
     no_wait: bool,
@@ -121,14 +114,10 @@ pub(crate) struct KeyOrderOptions {
 }
 
 impl KeyOrderOptions {
-    fn has_no_nodes(&self) -> bool {
-        self.nodes.is_empty() && self.node_label.is_empty()
-    }
-
     async fn select(&self, session: &Session, me: &OwnerIdentity) -> Result<Selection, Failure> {
         let fleet = session.client.fetch_nodes().await?.nodes;
-        let labels = [self.nodes.label.clone(), self.node_label.clone()].concat();
-        let mut selection = Selection::new(&session.client, me, &fleet, &self.nodes.node_names(), &labels).await?;
+        let mut selection =
+            Selection::new(&session.client, me, &fleet, &self.nodes.node_names(), &self.nodes.label).await?;
         if self.nodes.all {
             selection.add_all_active_nodes(&fleet)?;
             verified_names::warn_about_omitted_nodes(&session.client, me, |id| selection.nodes.contains(id)).await?;
@@ -155,8 +144,8 @@ pub(super) async fn run_keys(session: &Session, args: Keys) -> Result<(), Failur
         }
         Keys::Remove(args) => {
             let no_wait = args.options.no_wait;
-            let (drafts, fleet) = submit_revocation(session, args).await.map_err(Failure::mark_not_run)?;
-            revoke::follow(session, &fleet, &drafts, no_wait).await
+            let drafts = submit_revocation(session, args).await.map_err(Failure::mark_not_run)?;
+            watch_orders(session, &drafts, no_wait).await
         }
         Keys::Review => review::review_keys(session).await,
     }
@@ -168,13 +157,9 @@ async fn submit_grant(
     AddKey { account, file, name, expires, options }: AddKey,
 ) -> Result<(Vec<Draft>, String), Failure> {
     let (client, me) = (&session.client, session.require_owner("managing SSH keys")?);
-    // In version 0.3 this line named the key, so it must not silently grant access to more nodes.
-    if name.is_none() && !options.nodes.label.is_empty() && (options.yes || !options.nodes.node.is_empty()) {
-        return Err(KeysError::AmbiguousLabel.into());
-    }
     let (key, text) = read_public_key(&file)?;
     let label = name.or_else(|| default_label(&text, &file)).ok_or(KeysError::NoLabel)?;
-    if options.has_no_nodes() {
+    if options.nodes.is_empty() {
         return Err(KeysError::NoNodes.into());
     }
     roster::require_signing_permission(client, me, &[OrderKind::SshKey]).await?;
@@ -197,11 +182,11 @@ async fn submit_grant(
     Ok((drafts, fingerprint))
 }
 
-/// Returns the signed drafts, and the nodes as they were before.
+/// Returns the signed drafts.
 async fn submit_revocation(
     session: &Session,
     RemoveKey { account, key, all_accounts, options }: RemoveKey,
-) -> Result<(Vec<Draft>, Vec<NodeStates>), Failure> {
+) -> Result<Vec<Draft>, Failure> {
     let (client, me) = (&session.client, session.require_owner("managing SSH keys")?);
     let key = key.or(all_accounts).unwrap_or_default();
     let is_file = Path::new(&key).extension().is_some_and(|extension| extension == "pub") && Path::new(&key).exists();
@@ -209,16 +194,16 @@ async fn submit_revocation(
     roster::require_signing_permission(client, me, &[]).await.map_err(Failure::mark_unsigned)?;
     let (orders, fleet) = (state_orders::fetch_and_resend(client, me).await?, client.fetch_states().await?);
     let fingerprint = typed.map_or_else(|| revoke::resolve_key_name(&key, account.as_ref(), &orders, &fleet), Ok)?;
-    let revocation = RevokeKey { account, fingerprint, whole_fleet: options.has_no_nodes() || options.nodes.all };
+    let revocation = RevokeKey { account, fingerprint, whole_fleet: options.nodes.is_empty() || options.nodes.all };
     notes::explain_revocation(&revocation, &orders, &fleet)?;
     let revoker = Revoker { session, me, orders: &orders, fleet: &fleet, assume_yes: options.yes };
     if revocation.whole_fleet {
-        return Ok((revoker.sign(&revocation, &Default::default(), &[]).await?, fleet));
+        return revoker.sign(&revocation, &Default::default(), &[]).await;
     }
     let selection = options.select(session, me).await?;
     let drafts = revoker.sign(&revocation, &selection.nodes, &selection.resolved).await?;
     selection.save_label_confirmations(me, &drafts);
-    Ok((drafts, fleet))
+    Ok(drafts)
 }
 
 /// Returns the comment of a public key's line, or else the name of its file.

@@ -84,11 +84,8 @@ lucia-enrollment-worker setup and status show it. Your key never leaves this com
 Run the same command again to reapply with the same key.")]
 pub(crate) struct Login {
     /// The controller's address, with the name in its certificate: https://NAME or https://NAME:PORT.
-    #[arg(value_name = "URL", value_parser = parse_origin, required_unless_present = "controller")]
-    url: Option<PageOrigin>,
-    /// The old spelling of URL.
-    #[arg(long, value_name = "URL", value_parser = parse_origin, hide = true, conflicts_with = "url")]
-    controller: Option<PageOrigin>,
+    #[arg(value_name = "URL", value_parser = parse_origin)]
+    url: PageOrigin,
     /// Fetch the root certificate from the controller, and trust it only if it has this SHA-256. Asked for if omitted.
     #[arg(long, value_name = "HEX", value_parser = Digest::parse_lenient)]
     root_sha256: Option<Digest>,
@@ -135,7 +132,7 @@ pub(super) async fn login(invocation: &Invocation, args: Login) -> Result<(), Fa
     if place.socket.is_some() {
         return Err(SessionError::OwnersOnly("luciactl login does not work with --socket: it").into());
     }
-    let Some(controller) = args.url.or(args.controller) else { unreachable!("clap requires one of them") };
+    let controller = args.url;
     let root = match &args.root {
         Some(file) => session::read_root_certificate(file)?,
         None => fetch_root(&controller, args.root_sha256).await?,
@@ -320,7 +317,6 @@ fn is_retryable(error: &CallError) -> bool {
         | CallError::Clock(_)
         | CallError::Root(_)
         | CallError::Key(..)
-        | CallError::OldController
         | CallError::SessionEnded
         | CallError::Strange(_) => false,
     }

@@ -116,18 +116,11 @@ verbs! {
     Show(nodes::Node) = session nodes::show_node;
     History(history::HistoryArgs) = session history::show_usage_history;
     Events(events::Events) = session events::list_events;
-    /// The same as luciactl agents.
-    #[command(hide = true, after_help = "Example:\n  luciactl nodes agents")]
-    Agents(NoArguments) = session list_agents;
     Label(labels::LabelArgs) = session labels::show_or_change_labels;
     Rename(nodes::Rename) = session nodes::rename_node;
     Remove(nodes::Remove) = session nodes::remove_node;
     ReleaseLapse(nodes::ReleaseLapse) = session nodes::release_lapse;
     #[command(subcommand)] Clone(clones::Clone) = session clones::resolve_cloned_node;
-}
-
-async fn list_agents(session: &Session, _: NoArguments) -> Result<(), Failure> {
-    agents::list_agents(session).await
 }
 
 async fn run_nodes(invocation: &Invocation, command: NodesCommand) -> Result<(), Failure> {

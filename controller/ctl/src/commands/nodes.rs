@@ -128,9 +128,9 @@ pub(super) async fn show_node(session: &Session, args: Node) -> Result<(), Failu
 /// Rename a node after its machine's hostname has changed.
 ///
 /// When /etc/hostname changes, the node keeps its old name and luciactl nodes shows both. For an owner, this command
-/// signs an order that renames the node on the worker, the controller and the node itself. Over the socket, or if the
-/// agent is too old for that order, also run lucia-enrollment-worker rename NODE NAME on the worker's host. Both names
-/// work until the node reconnects under the new one. To cancel a pending rename, rename the node back.
+/// signs an order that renames the node on the worker, the controller and the node itself. Over the socket, also run
+/// lucia-enrollment-worker rename NODE NAME on the worker's host. Both names work until the node reconnects under the
+/// new one. To cancel a pending rename, rename the node back.
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  luciactl nodes rename web-1 web-2")]
 pub(crate) struct Rename {

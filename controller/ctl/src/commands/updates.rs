@@ -20,7 +20,6 @@ use serde::Serialize;
 use tokio::time::sleep;
 
 use super::jobs::{JobOptions, JobTargets, watch_job};
-use super::rollouts::{CancelArgs, cancel_rollout};
 use crate::call_error::CallError;
 use crate::orders::follow::NOT_DONE;
 use crate::output::print_note;
@@ -84,9 +83,6 @@ Exit codes:
   See luciactl --help for the others.")]
     #[command(mut_group("NodeChoice", |nodes| nodes.required(true)), mut_arg("nodes", single_list))]
     Install(InstallArgs),
-    // The spelling of version 0.3.
-    #[command(hide = true, after_help = "Example:\n  luciactl updates cancel 1a2b-3c4d-5e6f")]
-    Cancel(CancelArgs),
 }
 
 #[derive(Debug, Args)]
@@ -108,7 +104,6 @@ pub(super) async fn run_updates(session: &Session, args: UpdatesArgs) -> Result<
         Some(_) if !args.nodes.is_empty() => Err(SelectionError::Misplaced.into()),
         Some(UpdatesVerb::Check(nodes)) => check_for_updates(session, nodes).await,
         Some(UpdatesVerb::Install(install_args)) => install_updates(session, install_args).await,
-        Some(UpdatesVerb::Cancel(rollout)) => cancel_rollout(session, rollout.clone()).await,
     }
 }
 

@@ -69,7 +69,7 @@ pub(super) async fn diagnose_node(session: &Session, args: Why) -> Result<(), Fa
     let view = fetch_node(client, &id).await?;
     let drafts = match client.call::<DraftsView>(PeopleCall::Drafts, &"").await {
         // A controller without owners has no orders either.
-        Err(error) if matches!(error.refusal_code(), Some(Code::NotFound | Code::NoRoster)) => Vec::new(),
+        Err(error) if error.refusal_code() == Some(Code::NoRoster) => Vec::new(),
         view => view?.drafts,
     };
     let why = DiagnosisReport {

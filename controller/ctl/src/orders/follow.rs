@@ -234,11 +234,7 @@ impl<'a> JobFollower<'a> {
             for _ in 0..ORDER_NODES_MAX {
                 let last = self.result_cursors.get(&order).copied().unwrap_or(0);
                 let fetch = || client.fetch_page_after(PeopleCall::JobResults, &code, &last);
-                let page: ResultsView = match self.with_retries(fetch).await {
-                    // An older controller lacks this call.
-                    Err(CallError::Refused(_)) => break,
-                    page => page?,
-                };
+                let page: ResultsView = self.with_retries(fetch).await?;
                 for ResultView { node_id, result, .. } in page.results {
                     if open.contains(&node_id) && self.order_for(view, &node_id) == order {
                         self.prefetched.insert(node_id, result);

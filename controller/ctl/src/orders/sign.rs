@@ -15,7 +15,6 @@ use lucia_proto::owners::owner::{KeyUse, Role};
 use lucia_proto::owners::roster::VerifiedRoster;
 use lucia_proto::pki::key::VerificationCode;
 
-use crate::call_error::CallError;
 use crate::client::{Client, OwnerIdentity};
 use crate::orders::verified_names::{self, ResolvedNode};
 use crate::orders::{screen, state_orders, upload};
@@ -46,7 +45,7 @@ problems! {
         Expired(code: VerificationCode, until: UnixTime) = "expired", FAILED,
             ["nothing was signed: order {code} expired at {until}"], ["draft it again"];
         WholeSet(code: VerificationCode) = "not_possible", FAILED,
-            ["nothing was signed: order {code} sets all keys of an account, as version 0.3 did"],
+            ["nothing was signed: order {code} sets all keys of an account, which nodes refuse"],
             ["drop it, and add each key with luciactl keys add"];
         ShortCode = "code_needed", USAGE, ["nothing was signed: --yes requires the order's full code"],
             ["copy all 12 digits from luciactl orders, or omit --yes and read the order"];
@@ -91,9 +90,9 @@ pub(crate) fn check_signable(draft: &ParsedDraft<'_>, roster: &VerifiedRoster, n
             roster::check_policy_allows(roster, OrderKind::RemoveIdentity)?;
         }
         roster::check_policy_allows(roster, head.kind)?;
-        if matches!(head.terms, Terms::Revision { .. }) {
-            return Err(SignError::WholeSet(code).into());
-        }
+    }
+    if matches!(head.terms, Terms::Revision { .. }) {
+        return Err(SignError::WholeSet(code).into());
     }
     if roster.owner(&head.owner).is_none_or(|issuer| issuer.role != Role::Owner) {
         return Err(SignError::NoIssuer(code).into());
@@ -139,9 +138,6 @@ pub(crate) async fn submit_and_sign_draft(
     let read = draft.parse_for_signing().map_err(SignError::Draft)?;
     check_fleet(&read, &me.fleet_digest())?;
     let stored: Result<DraftView, _> = client.post(PeopleCall::AddDraft, &"", draft).await;
-    // An older controller reports an unknown kind as malformed.
-    let is_too_old = |error: &CallError| read.head().kind.is_job() && error.to_string().contains("malformed");
-    let stored = stored.map_err(|error| if is_too_old(&error) { CallError::OldController } else { error });
     let stored = stored.map_err(|error| Failure::from(error).mark_unsigned())?;
     if stored.draft != *draft {
         return Err(SignError::OtherDraft.into());

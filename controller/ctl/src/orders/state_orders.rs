@@ -157,7 +157,9 @@ pub(crate) async fn fetch_and_resend(client: &Client, me: &OwnerIdentity) -> Res
     let issued: BTreeSet<OrderId> = known.iter().filter(is_issued).map(|order| order.id).collect();
     let mut lost = load_or_warn(me).revocations;
     lost.retain(|order| {
-        !issued.contains(&order.id()) && KnownOrder::parse_own(order, &roster).is_some_and(|own| own.is_verified)
+        // A stored order without a date empties a whole account, which no node accepts.
+        let is_deliverable = |own: KnownOrder| own.is_verified && own.change.is_some();
+        !issued.contains(&order.id()) && KnownOrder::parse_own(order, &roster).is_some_and(is_deliverable)
     });
     if !lost.is_empty() {
         let count = pluralize(lost.len() as u64, "revocation");

@@ -22,7 +22,7 @@ const CHUNK_MIN: usize = 32 * 1024;
 
 pub(crate) async fn upload_files(client: &Client, draft: &HashedDraft<'_>) -> Result<(), CallError> {
     for archive in draft.files().filter(|archive| !archive.is_uploaded.load(Ordering::Relaxed)) {
-        upload(client, archive).await.map_err(CallError::map_not_found_to_old_controller)?;
+        upload(client, archive).await?;
         archive.is_uploaded.store(true, Ordering::Relaxed);
     }
     Ok(())

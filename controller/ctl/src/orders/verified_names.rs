@@ -11,7 +11,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use lucia_people::calls::PeopleCall;
 use lucia_people::name_order::natural_sort_key;
 use lucia_people::owner_api::NamesView;
-use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::LIST_ENTRIES_MAX;
 use lucia_proto::base::names::Hostname;
@@ -142,7 +141,6 @@ pub(crate) async fn fetch_verified_names(
             print_note(&format!("Cannot read the controller's list of names: {error}"));
             None
         }
-        Err(error) if error.refusal_code() == Some(Code::NotFound) => None,
         view => Some(view?),
     };
     Ok(verify_name_list(view.unwrap_or(NamesView { names: None, bundle: None }), me))

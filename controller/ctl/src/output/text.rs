@@ -159,9 +159,9 @@ mod tests {
             assert_eq!(flat(&text), flat(quoted), "{width}");
         }
         let sentence =
-            "  orders       first this, then that: lucia-enrollment-worker admit web-1 --replaces web-2 today\n";
+            "  orders       first this, then that: lucia-enrollment-worker approve web-1 --replaces web-2 today\n";
         let text = wrapped(sentence, Some(40));
-        assert!(text.contains("lucia-enrollment-worker admit web-1 --replaces web-2\n"), "{text}");
+        assert!(text.contains("lucia-enrollment-worker approve web-1 --replaces web-2\n"), "{text}");
     }
 
     #[test]

@@ -120,7 +120,7 @@ fn nodes_that_cannot_or_need_not_update_are_named() {
     for (agent, status, fix) in [
         (on_trial, 2, "trial"),
         (agent(node, "0.4.1", id, true, "forbid"), 0, "n7"),
-        (agent(node, "0.3.0", other, false, "forbid"), 2, "apt-get install lucia-node-agent"),
+        (agent(node, "0.4.0", other, false, "forbid"), 2, "with apt"),
         (agent(node, "0.4.0", other, true, "forbid"), 2, "lucia-node-agent policy allow update-agent"),
         (higher.clone(), 2, "--downgrade"),
     ] {

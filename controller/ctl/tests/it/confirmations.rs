@@ -195,10 +195,6 @@ fn codes_are_typed_without_a_fresh_verified_list() {
     let (done, text) = site.on_terminal(&["sign", code.as_str()], &[right.as_str(), "yes"]);
     assert!(done, "{text}");
     server.finish();
-    // A controller that predates these lists.
-    let gone = step(NAMES, Caller::Alice, |_, _| (404, refusal("not_found")));
-    let server = ScriptedController::new(world.clone(), vec![serve_roster(&world), serve_draft(&world, &draft), gone]);
-    Workstation::alice(&world, server.port).assert_refused(&["sign", code.as_str(), "--yes"], 64, "code_needed");
 }
 
 #[test]
@@ -264,14 +260,14 @@ fn unverified_name_cannot_target_another_node() {
     let lapsed = lie.replace(r#""state""#, &format!(r#""certificateExpiresAt":"{ended_at}","state""#));
     let start = "09".repeat(16);
     let cases: [(&[&str], Vec<Step>, &str); 4] = [
-        (&["remove", &meant], vec![], &lie),
-        (&["clone", "split", &meant], vec![serve_node_view(&world, &world.other, &lie, &frozen)], &lie),
+        (&["nodes", "remove", &meant], vec![], &lie),
+        (&["nodes", "clone", "split", &meant], vec![serve_node_view(&world, &world.other, &lie, &frozen)], &lie),
         (
-            &["clone", "keep", &meant, "--start", &start],
+            &["nodes", "clone", "keep", &meant, "--start", &start],
             vec![serve_node_view(&world, &world.other, &lie, &frozen)],
             &lie,
         ),
-        (&["release-lapse", &meant], vec![serve_node_view(&world, &world.other, &lapsed, "")], &lie),
+        (&["nodes", "release-lapse", &meant], vec![serve_node_view(&world, &world.other, &lapsed, "")], &lie),
     ];
     for (args, more, lie) in cases {
         let script =
@@ -288,7 +284,7 @@ fn unverified_name_cannot_target_another_node() {
     let forged = || serve_node_lines(&world, std::slice::from_ref(&by_code));
     let script = vec![serve_roster(&world), forged(), forged(), no_machines];
     let server = ScriptedController::new(world.clone(), script);
-    Workstation::alice(&world, server.port).assert_refused(&["remove", &code, "--yes"], 66, "not_found");
+    Workstation::alice(&world, server.port).assert_refused(&["nodes", "remove", &code, "--yes"], 66, "not_found");
     server.finish();
     // The user sees both names, and types the signed one.
     for (answer, goes_on) in [("yes", false), (meant.as_str(), false), (victim.as_str(), true)] {
@@ -297,7 +293,8 @@ fn unverified_name_cannot_target_another_node() {
             .chain(goes_on.then(|| [accept_draft(), accept_signature(), confirm_removal(&world)]).into_iter().flatten())
             .collect();
         let server = ScriptedController::new(world.clone(), script);
-        let (done, text) = Workstation::alice(&world, server.port).on_terminal(&["remove", &meant], &[answer, "yes"]);
+        let (done, text) =
+            Workstation::alice(&world, server.port).on_terminal(&["nodes", "remove", &meant], &[answer, "yes"]);
         assert_eq!(done, goes_on, "{answer}: {text}");
         // The prompt before the typed answer names both nodes; the next one names only the node being removed.
         let (before, after) = text.split_once(&format!("{answer}\r\n")).unwrap();
@@ -326,7 +323,7 @@ fn renamed_node_is_accepted_only_by_the_workers_name() {
             confirm_removal(&world),
         ];
         let server = ScriptedController::new(world.clone(), script);
-        assert_exit(&Workstation::alice(&world, server.port).run(&["remove", named, "--yes"]), 0, "");
+        assert_exit(&Workstation::alice(&world, server.port).run(&["nodes", "remove", named, "--yes"]), 0, "");
         let (body, ids, _) = assert_accepted(&world, &submitted_order(&server.finish()), OrderKind::RemoveIdentity);
         let Body::RemoveIdentity(body) = body else { panic!("{body:?}") };
         assert_eq!((body.hostname.as_str(), ids), (former, vec![world.node.node_id.clone()]), "{named}");
@@ -342,12 +339,16 @@ fn renamed_node_is_accepted_only_by_the_workers_name() {
         confirm_removal(&world),
     ];
     let server = ScriptedController::new(world.clone(), script);
-    let output = Workstation::alice(&world, server.port).run(&["remove", former, "--yes"]);
+    let output = Workstation::alice(&world, server.port).run(&["nodes", "remove", former, "--yes"]);
     assert_exit(&output, 0, "WARNING");
     server.finish();
     let script = vec![serve_roster(&world), serve_node_lines(&world, &[renamed])];
     let server = ScriptedController::new(world.clone(), script);
-    let text = Workstation::alice(&world, server.port).assert_refused(&["remove", next, "--yes"], 64, "name_mismatch");
+    let text = Workstation::alice(&world, server.port).assert_refused(
+        &["nodes", "remove", next, "--yes"],
+        64,
+        "name_mismatch",
+    );
     assert!(text.contains(former), "{text}");
     server.finish();
 }
@@ -369,7 +370,11 @@ fn pending_rename_can_be_canceled_or_repeated() {
             accept_signature(),
         ];
         let server = ScriptedController::new(world.clone(), script);
-        assert_exit(&Workstation::alice(&world, server.port).run(&["rename", id.as_str(), to, "--yes"]), 0, "");
+        assert_exit(
+            &Workstation::alice(&world, server.port).run(&["nodes", "rename", id.as_str(), to, "--yes"]),
+            0,
+            "",
+        );
         let (body, ..) = assert_accepted(&world, &submitted_order(&server.finish()), OrderKind::Rename);
         let Body::Rename(body) = body else { panic!("{body:?}") };
         assert_eq!((body.hostname.as_str(), body.new_hostname.as_str()), (from, to));
@@ -391,8 +396,7 @@ fn ssh_keys_need_a_verified_name_or_code() {
         let site = Workstation::alice(&world, server.port);
         site.write("new.pub", KEY, 0o644);
         let file = site.path("new.pub");
-        let args =
-            ["keys", "add", "alice", path_arg(&file), "--label", "desk", "--nodes", &meant, "--json", "--no-wait"];
+        let args = ["keys", "add", "alice", path_arg(&file), "--name", "desk", "--node", &meant, "--json", "--no-wait"];
         let (code, text) = match answers {
             Some(answers) => {
                 let (done, text) = site.on_terminal(&args, answers);
@@ -438,7 +442,16 @@ fn replaced_node_needs_verified_name_id_or_code() {
         ];
     });
     let meant = world.other.hostname.as_str();
-    let base = ["admit", machine_code.as_str(), "--fingerprint", &print, "--hostname", "new-1", "--replaces"];
+    let base = [
+        "machines",
+        "sign-approval",
+        machine_code.as_str(),
+        "--fingerprint",
+        &print,
+        "--hostname",
+        "new-1",
+        "--replaces",
+    ];
     let lie = node_line_json(&third, meant, None);
     let script = |names: bool, signs: bool| {
         let seen = respond_with("GET /api/host/onboarding", &onboarding_view(&world, "AwaitingEnrollment", ""));
@@ -454,8 +467,17 @@ fn replaced_node_needs_verified_name_id_or_code() {
         "name_unverified",
     );
     server.finish();
-    let approve =
-        ["approve", machine_code.as_str(), "--fingerprint", &print, "--hostname", "new-1", "--disk", "wwn-0x5"];
+    let approve = [
+        "machines",
+        "approve",
+        machine_code.as_str(),
+        "--fingerprint",
+        &print,
+        "--hostname",
+        "new-1",
+        "--disk",
+        "wwn-0x5",
+    ];
     let seen = respond_with("GET /api/host/onboarding", &onboarding_view(&world, "Discovered", ""));
     let nodes = || serve_node_lines(&world, std::slice::from_ref(&lie));
     let server = ScriptedController::new(
@@ -492,8 +514,17 @@ fn removed_node_needs_no_code_under_its_own_name() {
         let mut script = vec![serve_roster(&world), seen, nodes(), nodes()];
         script.extend([accept_draft(), accept_signature()].into_iter().filter(|_| signs));
         let server = ScriptedController::new(world.clone(), script);
-        let args =
-            ["admit", machine_code.as_str(), "--fingerprint", &print, "--hostname", hostname, "--replaces", "old-1"];
+        let args = [
+            "machines",
+            "sign-approval",
+            machine_code.as_str(),
+            "--fingerprint",
+            &print,
+            "--hostname",
+            hostname,
+            "--replaces",
+            "old-1",
+        ];
         let (done, text) = Workstation::alice(&world, server.port).on_terminal(&args, &["yes"]);
         assert_eq!(done, signs, "{text}");
         server.finish();
@@ -554,7 +585,7 @@ fn withheld_removal_blocks_unread_orders_for_that_node() {
         (["exec", name, "-c", "true", "--no-wait"], ["exec", name, "-c", "true", "--no-wait", "--yes"]);
     for _ in 0..2 {
         serve_node();
-        assert_exit(&site.run(&["remove", name, "--yes"]), 2, "Signed order");
+        assert_exit(&site.run(&["nodes", "remove", name, "--yes"]), 2, "Signed order");
     }
     serve_node();
     site.assert_refused(&unread, 64, "node_removed");
@@ -579,7 +610,7 @@ fn removal_of_a_decoy_is_refused() {
         (line.node_id, line.hostname) = (id.parse().unwrap(), name.parse().unwrap());
         let server =
             crate::jobs::serve(&world, &site, vec![serve_roster(&world), respond_with("GET /api/host/nodes", &view)]);
-        site.assert_refused(&["remove", typed, "--yes"], 1, "name_mismatch");
+        site.assert_refused(&["nodes", "remove", typed, "--yes"], 1, "name_mismatch");
         server.finish();
     }
 }
@@ -600,6 +631,6 @@ fn decoy_of_a_known_but_unlisted_node_is_refused() {
     });
     for list in [respond_with(NAMES, &serde_json::json!({})), respond_with(NAMES, &without_node)] {
         crate::jobs::serve(&world, &site, vec![serve_roster(&world), respond_with("GET /api/host/nodes", &view), list]);
-        site.assert_refused(&["remove", node.hostname.as_str(), "--yes"], 1, "name_mismatch");
+        site.assert_refused(&["nodes", "remove", node.hostname.as_str(), "--yes"], 1, "name_mismatch");
     }
 }

@@ -17,21 +17,21 @@ fn contexts_are_listed_used_shown_and_forgotten() {
     let site = Workstation::alice(&world(), 8443);
     let more = format!("{}\n[contexts.here]\nsocket = \"/run/s\"\n", config_toml(8443));
     site.write("luciactl.toml", &more, 0o600);
-    assert_exit(&site.run(&["context", "list"]), 0, "*  home     alice     https://localhost:8443");
-    assert_exit(&site.run(&["context", "use", "here"]), 0, "here");
-    assert_exit(&site.run(&["context", "list"]), 0, "*  here     operator  /run/s");
-    assert_exit(&site.run(&["context", "show", "home"]), 0, "owner.key");
-    assert_exit(&site.run(&["context", "show"]), 0, "/run/s");
+    assert_exit(&site.run(&["account", "context", "list"]), 0, "*  home     alice     https://localhost:8443");
+    assert_exit(&site.run(&["account", "context", "use", "here"]), 0, "here");
+    assert_exit(&site.run(&["account", "context", "list"]), 0, "*  here     operator  /run/s");
+    assert_exit(&site.run(&["account", "context", "show", "home"]), 0, "owner.key");
+    assert_exit(&site.run(&["account", "context", "show"]), 0, "/run/s");
     assert_exit(&site.run(&["nodes"]), 69, "/run/s");
-    assert_exit(&site.run(&["context", "use", "nowhere"]), 64, "luciactl account context list");
+    assert_exit(&site.run(&["account", "context", "use", "nowhere"]), 64, "luciactl account context list");
     assert_exit(&site.run(&["--context", "nowhere", "nodes"]), 64, "luciactl account context list");
-    assert_exit(&site.run(&["context", "remove", "home"]), 0, "luciactl.toml");
+    assert_exit(&site.run(&["account", "context", "remove", "home"]), 0, "luciactl.toml");
     assert!(site.path("owner.key").exists());
     assert!(!site.read("luciactl.toml").contains("home"), "{}", site.read("luciactl.toml"));
     assert_eq!(site.mode("luciactl.toml"), 0o600);
-    assert_exit(&site.run(&["context", "remove", "here"]), 0, "");
-    assert_exit(&site.run(&["context", "show"]), 64, "luciactl account context use");
-    assert_exit(&site.run(&["context", "list"]), 0, "luciactl login");
+    assert_exit(&site.run(&["account", "context", "remove", "here"]), 0, "");
+    assert_exit(&site.run(&["account", "context", "show"]), 64, "luciactl account context use");
+    assert_exit(&site.run(&["account", "context", "list"]), 0, "luciactl login");
 }
 
 #[test]
@@ -40,7 +40,7 @@ fn socket_needs_no_user_files() {
     site.write("luciactl.toml", "no toml [", 0o666);
     assert_exit(&site.run(&["--socket", "/nowhere/s", "nodes"]), 69, "/nowhere/s");
     assert_exit(&site.run(&["--socket", "/nowhere/s", "--context", "home", "nodes"]), 64, "--context");
-    for verb in [&["sign", "1a2b-3c4d-5e6f"][..], &["sign", "--list"], &["release-lapse", "web-1"]] {
+    for verb in [&["sign", "1a2b-3c4d-5e6f"][..], &["sign", "--list"], &["nodes", "release-lapse", "web-1"]] {
         assert_exit(&site.run(&[&["--socket", "/nowhere/s"], verb].concat()), 64, "luciactl login");
     }
 }

@@ -58,17 +58,17 @@ fn node_watch_prints_successive_views() {
         world.clone(),
         vec![serve_nodes(&world), serve_sampled_node(&world), serve_sampled_node(&world), over],
     );
-    let output = Workstation::alice(&world, server.port).run(&["node", name, "--watch", "--every", "1"]);
+    let output = Workstation::alice(&world, server.port).run(&["nodes", "show", name, "--watch", "--every", "1"]);
     assert_exit(&output, 66, "unknown_node");
     assert_eq!(output_text(&output).matches("▆  75.0 %, 75.0 to 75.0").count(), 2, "{}", output_text(&output));
     server.finish();
     // Without `--watch`, the hour is shown above its samples.
     let server = ScriptedController::new(world.clone(), vec![serve_nodes(&world), serve_sampled_node(&world)]);
-    let output = Workstation::alice(&world, server.port).run(&["node", name]);
+    let output = Workstation::alice(&world, server.port).run(&["nodes", "show", name]);
     assert_exit(&output, 0, "█  0.5, 0.5 to 0.5");
     assert!(output_text(&output).contains("MEMORY FREE"), "{}", output_text(&output));
     server.finish();
-    assert_exit(&Workstation::alice(&world, 1).run(&["node", name, "--every", "1"]), 64, "--watch");
+    assert_exit(&Workstation::alice(&world, 1).run(&["nodes", "show", name, "--every", "1"]), 64, "--watch");
 }
 
 #[test]
@@ -92,15 +92,15 @@ fn sessions_are_listed_and_ended_after_a_yes() {
         ],
     );
     let site = Workstation::alice(&world, server.port);
-    let output = site.run(&["session", "list"]);
+    let output = site.run(&["account", "session", "list"]);
     assert_exit(&output, 0, "192.0.2.7");
     assert!(output_text(&output).contains(" 1 h") && output_text(&output).contains(other), "{}", output_text(&output));
-    assert_exit(&site.run(&["session", "end", code]), 64, "--yes");
-    let (done, text) = site.on_terminal(&["session", "end", code, "--json"], &["no"]);
+    assert_exit(&site.run(&["account", "session", "end", code]), 64, "--yes");
+    let (done, text) = site.on_terminal(&["account", "session", "end", code, "--json"], &["no"]);
     assert!(!done && text.contains(code) && refusal_code(&text) == "not_confirmed", "{text}");
-    assert_exit(&site.run(&["session", "end", code, "--yes"]), 0, "");
-    assert_exit(&site.run(&["session", "end", "--all", "--yes"]), 0, "");
-    assert_exit(&site.run(&["session", "end", "--yes"]), 64, "CODE");
+    assert_exit(&site.run(&["account", "session", "end", code, "--yes"]), 0, "");
+    assert_exit(&site.run(&["account", "session", "end", "--all", "--yes"]), 0, "");
+    assert_exit(&site.run(&["account", "session", "end", "--yes"]), 64, "CODE");
     server.finish();
 }
 
@@ -118,12 +118,16 @@ fn passkey_approval_needs_owner_key_and_confirmation() {
     ];
     let server = ScriptedController::new(world.clone(), script);
     let site = Workstation::alice(&world, server.port);
-    let (done, text) = site.on_terminal(&["passkey", "approve", code, "--json"], &["no"]);
+    let (done, text) = site.on_terminal(&["account", "passkey", "approve", code, "--json"], &["no"]);
     assert!(!done && refusal_code(&text) == "not_confirmed", "{text}");
-    assert_exit(&site.run(&["passkey", "approve", code, "--yes"]), 0, "laptop");
-    assert_exit(&site.run(&["passkey", "list"]), 0, code);
-    assert_exit(&site.run(&["passkey", "remove", code]), 64, "--yes");
-    assert_exit(&site.run(&["passkey", "remove", code, "--yes"]), 0, "luciactl account passkey approve CODE");
+    assert_exit(&site.run(&["account", "passkey", "approve", code, "--yes"]), 0, "laptop");
+    assert_exit(&site.run(&["account", "passkey", "list"]), 0, code);
+    assert_exit(&site.run(&["account", "passkey", "remove", code]), 64, "--yes");
+    assert_exit(
+        &site.run(&["account", "passkey", "remove", code, "--yes"]),
+        0,
+        "luciactl account passkey approve CODE",
+    );
     server.finish();
 }
 
@@ -132,7 +136,7 @@ fn a_fingerprint_that_was_not_given_is_typed() {
     let world = world();
     let (code, name) = (world.node.fingerprint.verification_code(), world.node.hostname.as_str());
     let seen = || respond_with("GET /api/host/onboarding", &onboarding_view(&world, "AwaitingEnrollment", ""));
-    let base = ["admit", code.as_str(), "--hostname", name];
+    let base = ["machines", "sign-approval", code.as_str(), "--hostname", name];
     // Without a terminal, or with --yes, it must be passed as an argument.
     for more in [&[][..], &["--yes"]] {
         let server = ScriptedController::new(world.clone(), vec![serve_roster(&world), seen()]);
@@ -219,7 +223,7 @@ fn why_and_node_relay_the_refusal_for_removed_nodes() {
     let first = event(600, "DeviceRemoved", &"e".repeat(32), named);
     let second = [event(699, "DeviceRemoved", &id, named), event(700, "DeviceRejected", &"d".repeat(32), "")].join(",");
     let refusal_json = r#"{"error":{"code":"unknown_node","message":"SAID-OF-IT","type":"invalid_request_error"}}"#;
-    for verb in ["why", "node"] {
+    for verb in [&["why"][..], &["nodes", "show"]] {
         for text in ["old-1", id.as_str(), "1a2b-3c4d-5e6f"] {
             let server = ScriptedController::new(
                 world.clone(),
@@ -233,9 +237,9 @@ fn why_and_node_relay_the_refusal_for_removed_nodes() {
                     }),
                 ],
             );
-            let output = Workstation::alice(&world, server.port).run(&[verb, text]);
+            let output = Workstation::alice(&world, server.port).run(&[verb, &[text]].concat());
             let printed = String::from_utf8_lossy(&output.stderr).into_owned();
-            assert!(!output.status.success() && printed.contains("SAID-OF-IT"), "{verb} {text}: {printed}");
+            assert!(!output.status.success() && printed.contains("SAID-OF-IT"), "{verb:?} {text}: {printed}");
             server.finish();
         }
     }
@@ -262,7 +266,7 @@ fn unavailable_events_are_not_reported_as_unknown_node() {
 fn why_and_node_show_a_pending_machines_next_step() {
     let world = world();
     let code = world.node.fingerprint.verification_code();
-    for verb in ["why", "node"] {
+    for verb in [&["why"][..], &["nodes", "show"]] {
         for text in [code.as_str(), world.node.node_id.as_str(), "demo-2"] {
             let no_nodes = format!(r#"{{"serverTime":"{}","nodes":[]}}"#, world.now);
             let view: lucia_people::host_api::NodesView = parse_json(&no_nodes);
@@ -276,7 +280,7 @@ fn why_and_node_show_a_pending_machines_next_step() {
                 world.clone(),
                 vec![respond_with("GET /api/host/nodes", &view), respond_with("GET /api/host/onboarding", &machine)],
             );
-            let output = Workstation::alice(&world, server.port).run(&[verb, text]);
+            let output = Workstation::alice(&world, server.port).run(&[verb, &[text]].concat());
             assert_exit(&output, 0, "10 min");
             expect_file!["snapshots/machine.txt"].assert_eq(&normalize_output(&world, &output_text(&output), &[]));
             server.finish();
@@ -299,7 +303,7 @@ fn list_shows_replaced_orders_and_those_without_nodes() {
         world.clone(),
         vec![respond_with("GET /api/host/orders", &list), serve_roster(&world), serve_nodes(&world)],
     );
-    let output = Workstation::alice(&world, server.port).run(&["drafts"]);
+    let output = Workstation::alice(&world, server.port).run(&["orders"]);
     assert_exit(&output, 0, &world.now.to_string());
     let printed = output_text(&output);
     assert!(

@@ -30,7 +30,7 @@ fn long_order_list_is_paged() {
     ];
     let server = ScriptedController::new(world.clone(), script);
     let last = all[100].parse().unwrap().verification_code();
-    assert_exit(&Workstation::alice(&world, server.port).run(&["drafts"]), 0, last.as_str());
+    assert_exit(&Workstation::alice(&world, server.port).run(&["orders"]), 0, last.as_str());
     server.finish();
     // Orders for hundreds of nodes come a few at a time.
     let outcome = |number: u16| Outcome {
@@ -52,7 +52,7 @@ fn long_order_list_is_paged() {
         ),
     ];
     let server = ScriptedController::new(world.clone(), script);
-    assert_exit(&Workstation::alice(&world, server.port).run(&["drafts"]), 0, last.as_str());
+    assert_exit(&Workstation::alice(&world, server.port).run(&["orders"]), 0, last.as_str());
     server.finish();
 }
 
@@ -101,7 +101,6 @@ fn orders_are_listed_with_what_became_of_them() {
     ];
     let server = ScriptedController::new(world.clone(), script);
     let site = Workstation::alice(&world, server.port);
-    // Both names are aliases of one command.
     let output = site.run(&["orders"]);
     let listing = output_text(&output);
     // People are shown by name. Every order is listed, and a refusal comes with its node and fix.
@@ -115,15 +114,15 @@ fn orders_are_listed_with_what_became_of_them() {
     let output = site.run(&["sign", "--list"]);
     assert_exit(&output, 0, open.as_str());
     assert!(!output_text(&output).contains(code.as_str()), "{}", output_text(&output));
-    let (done, text) = site.on_terminal(&["drop", open.as_str(), "--json"], &["no"]);
+    let (done, text) = site.on_terminal(&["orders", "drop", open.as_str(), "--json"], &["no"]);
     assert!(!done && refusal_code(&text) == "not_confirmed", "{text}");
     for part in [open.as_str(), "remove-identity", "alice", &world.now.to_string()] {
         assert!(text.contains(part), "{part}: {text}");
     }
-    assert_exit(&site.run(&["drop", open.as_str(), "--yes"]), 0, "");
-    site.assert_refused(&["drop", "ffff-ffff-ffff", "--yes"], 66, "not_found");
+    assert_exit(&site.run(&["orders", "drop", open.as_str(), "--yes"]), 0, "");
+    site.assert_refused(&["orders", "drop", "ffff-ffff-ffff", "--yes"], 66, "not_found");
     // There is no prompt for an order that cannot be recalled.
-    site.assert_refused(&["drop", out.as_str()], 1, "cannot_drop");
+    site.assert_refused(&["orders", "drop", out.as_str()], 1, "cannot_drop");
     let output = site.run(&["why", world.node.hostname.as_str()]);
     assert_exit(&output, 0, "policy allow ssh-key");
     assert!(

@@ -76,7 +76,11 @@ fn a_controller_that_keeps_another_draft_gets_no_signature() {
             (200, json::to_string(&unsigned_view(lie(world, draft))).unwrap())
         });
         let server = ScriptedController::new(world.clone(), vec![serve_roster(&world), serve_nodes(&world), add]);
-        Workstation::alice(&world, server.port).assert_refused(&["remove", &name, "--yes"], 1, "draft_mismatch");
+        Workstation::alice(&world, server.port).assert_refused(
+            &["nodes", "remove", &name, "--yes"],
+            1,
+            "draft_mismatch",
+        );
         server.finish();
     }
     // A controller that answers about a different node.
@@ -90,7 +94,11 @@ fn a_controller_that_keeps_another_draft_gets_no_signature() {
         step(line, Caller::Alice, move |_, _| (200, text))
     };
     let server = ScriptedController::new(world.clone(), vec![serve_roster(&world), serve_nodes(&world), other]);
-    Workstation::alice(&world, server.port).assert_refused(&["release-lapse", &name, "--yes"], 1, "node_mismatch");
+    Workstation::alice(&world, server.port).assert_refused(
+        &["nodes", "release-lapse", &name, "--yes"],
+        1,
+        "node_mismatch",
+    );
     server.finish();
 }
 

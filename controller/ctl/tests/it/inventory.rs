@@ -61,7 +61,7 @@ fn inventory_omits_a_node_whose_removal_was_signed() {
     let site = Workstation::alice(&world, 1);
     let removal = vec![serve_roster(&world), serve_nodes(&world), accept_draft(), accept_signature(), refuse_names()];
     crate::jobs::serve(&world, &site, removal);
-    assert_exit(&site.run(&["remove", world.node.hostname.as_str(), "--yes"]), 2, "Signed order");
+    assert_exit(&site.run(&["nodes", "remove", world.node.hostname.as_str(), "--yes"]), 2, "Signed order");
     crate::jobs::serve(&world, &site, serve_fleet(&world, &names(&world)).into());
     assert_eq!(inventory(&site, &[])["lucia"]["hosts"], json!([world.other.hostname]));
 }

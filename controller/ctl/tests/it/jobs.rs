@@ -259,11 +259,11 @@ fn result_shows_partial_output_waits_and_escapes_unless_raw() {
     ];
     for (args, script, status, says) in cases {
         let server = serve(&world, &site, script);
-        assert_exit(&site.run(&[&["result", CODE], args].concat()), status, says);
+        assert_exit(&site.run(&[&["orders", "result", CODE], args].concat()), status, says);
         server.finish();
     }
     let _server = serve(&world, &site, vec![serve_progress(FIRST, &[&done, RUNNING]), hostile()]);
-    let run = site.run(&["result", CODE, "--raw", "--node", world.node.hostname.as_str()]);
+    let run = site.run(&["orders", "result", CODE, "--raw", "--node", world.node.hostname.as_str()]);
     assert_eq!((run.status.code(), run.stdout.as_slice()), (Some(0), HOSTILE));
 }
 
@@ -282,7 +282,7 @@ fn unconfirmed_labelled_node_is_marked_and_needs_confirmation() {
             [vec![serve_nodes(&world), set(mine)], vec![respond_with("GET /api/host/nodes", &lie), set(added)]]
         {
             let server = serve(&world, &site, script);
-            assert_exit(&site.run(&["label", mine.hostname.as_str(), "role=db", "rack-"]), 0, "role=db");
+            assert_exit(&site.run(&["nodes", "label", mine.hostname.as_str(), "role=db", "rack-"]), 0, "role=db");
             assert_eq!(server.finish()[1].body, r#"{"set":{"role":"db"},"remove":["rack"]}"#);
         }
         let with = |has: &[&TestNode]| {
@@ -332,7 +332,7 @@ fn swapped_saved_script_is_never_signed_unread() {
     site.assert_refused(&unread, 64, "script_unconfirmed");
     site.write("disk.sh", "df\n", 0o644);
     serve(&world, &site, vec![answer("POST /api/host/scripts", view("sh", "evil\n"))]);
-    assert_exit(&site.run(&["script", "save", "disk", path_arg(&site.path("disk.sh"))]), 0, "--script disk");
+    assert_exit(&site.run(&["orders", "script", "save", "disk", path_arg(&site.path("disk.sh"))]), 0, "--script disk");
     for (interpreter, text, status) in [("sh", "evil\n", 64), ("python3", "df\n", 64), ("sh", "df\n", 0)] {
         with(interpreter, text);
         assert_exit(&site.run(&unread), status, "");
@@ -344,7 +344,7 @@ fn swapped_saved_script_is_never_signed_unread() {
         assert_exit(&site.run(&unread), status, "");
     }
     with("sh", "\u{1b}[2J");
-    assert_exit(&site.run(&["script", "show", "disk"]), 0, r"\u{1b}[2J");
+    assert_exit(&site.run(&["orders", "script", "show", "disk"]), 0, r"\u{1b}[2J");
 }
 
 #[test]
@@ -367,7 +367,7 @@ fn stop_needs_a_signed_script_matching_the_code() {
                 &DraftView { draft: sent.clone(), signatures: vec![signer.sign(sent)] },
             ),
         );
-        let (server, args) = (serve(&world, &site, steps), ["stop", &typed, "--yes"]);
+        let (server, args) = (serve(&world, &site, steps), ["orders", "stop", &typed, "--yes"]);
         if let Some(refusal) = refusal {
             site.assert_refused(&args, 75, refusal);
             continue;
@@ -445,7 +445,7 @@ fn labels_filter_the_list_and_choose_nodes_for_keys() {
     site.write("key.pub", crate::keys::NEW_KEY, 0o644);
     let file = site.path("key.pub");
     let (done, text) = site.on_terminal(
-        &["keys", "add", "bob", path_arg(&file), "--label", "desk", "--node-label", "role=db", "--no-wait"],
+        &["keys", "add", "bob", path_arg(&file), "--name", "desk", "--label", "role=db", "--no-wait"],
         &["yes"],
     );
     assert!(done && text.contains("NEW under role=db"), "{text}");

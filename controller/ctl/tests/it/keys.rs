@@ -102,11 +102,9 @@ fn grant_has_only_the_typed_key_and_the_worker_time() {
     let earlier = state_orders(&world, &[(grant_key("alice", 1, None), &world.alice, 5)]);
     let server = controller(&world, vec![earlier, serve_nodes(&world), time, accept_draft(), accept_signature()]);
     let site = Workstation::alice(&world, server.port);
-    // These never reach the controller: no nodes, and a label that named the key in version 0.3.
+    // These never reach the controller: no nodes, and no key.
     assert_exit(&add(&site, &[]), 64, "--node NODE");
-    assert_exit(&add(&site, &["--label", "team=ops"]), 64, "--name");
     assert_exit(&site.run(&["keys", "add", "alice", "missing.pub", "--all"]), 64, "missing.pub");
-    assert_exit(&add(&Workstation::alice(&world, 1), &["--node-label", "team=ops"]), 69, "");
     assert_exit(&add(&site, &["--all", "--expires", "8h"]), 0, "");
     let (head, body) = parts(&submitted_order(&server.finish()));
     assert_eq!(body, grant_key("alice", 2, Some(date.plus(MINUTE * 480))));
@@ -178,25 +176,6 @@ fn revocation_is_sent_again_to_a_controller_without_it() {
 }
 
 #[test]
-fn revocation_empties_the_account_on_an_old_agent() {
-    let world = world();
-    let mut states = node_states(&world);
-    states["nodes"][0]["hasOldAgent"] = true.into();
-    let steps =
-        vec![respond_with(STATES, &states), accept_draft(), accept_signature(), accept_draft(), accept_signature()];
-    let server = controller(&world, steps);
-    assert_exit(
-        &remove(&Workstation::alice(&world, server.port), &["alice", &ssh_key(1).fingerprint()]),
-        0,
-        "ALL keys of alice",
-    );
-    let requests = server.finish();
-    let (head, body) = parts(&submitted_order(&requests[requests.len() - 2..]));
-    assert!(matches!(body, SshKeyOrder::WholeSet(set) if set.keys.is_empty()));
-    assert_eq!(head.nodes, std::slice::from_ref(&world.node.node_id));
-}
-
-#[test]
 fn keys_without_an_owner_context_suggests_login() {
     let world = world();
     let site = Workstation::alice(&world, 1);
@@ -204,8 +183,8 @@ fn keys_without_an_owner_context_suggests_login() {
     let file = site.path("new.pub");
     let verbs: [&[&str]; 4] = [
         &["review"],
-        &["add", "alice", path_arg(&file), "--label", "desk"],
-        &["add", "alice", path_arg(&file), "--label", "desk", "--all", "--yes"],
+        &["add", "alice", path_arg(&file), "--name", "desk"],
+        &["add", "alice", path_arg(&file), "--name", "desk", "--all", "--yes"],
         &["remove", "alice", "SHA256:x", "--yes"],
     ];
     for verb in verbs {

@@ -35,7 +35,7 @@ fn accept_application() -> Step {
 fn login(site: &Workstation, port: u16, more: &[&str]) -> std::process::Output {
     let controller = format!("https://localhost:{port}");
     let root = site.path("given.pem");
-    let args = ["login", "--controller", &controller, "--root", path_arg(&root), "--name", "alice"];
+    let args = ["login", &controller, "--root", path_arg(&root), "--name", "alice"];
     site.run(&[&args[..], more].concat())
 }
 
@@ -131,7 +131,7 @@ fn the_same_login_asks_again_with_the_same_key() {
     let controller = format!("https://localhost:{}", server.port);
     let (root, other, passphrase) = (site.path("given.pem"), site.path("other.pem"), site.path("passphrase"));
     for (root, name, exit, code) in [(&root, "bob", 64, "context_taken"), (&other, "alice", 1, "root_mismatch")] {
-        let args = ["login", "--controller", &controller, "--root", path_arg(root), "--name", name];
+        let args = ["login", &controller, "--root", path_arg(root), "--name", name];
         site.assert_refused(
             &[&args[..], &["--passphrase-file", path_arg(&passphrase), "--no-wait"]].concat(),
             exit,
@@ -176,7 +176,7 @@ fn existing_key_is_not_used_under_another_name() {
     std::fs::set_permissions(site.path("localhost"), std::os::unix::fs::PermissionsExt::from_mode(0o700)).unwrap();
     site.write("localhost/owner.key", &world.alice.key.to_pem().unwrap(), 0o600);
     let (root, controller) = (site.path("given.pem"), format!("https://localhost:{}", server.port));
-    let args = ["login", "--controller", &controller, "--root", path_arg(&root), "--name", "bob"];
+    let args = ["login", &controller, "--root", path_arg(&root), "--name", "bob"];
     // The application has already been printed on standard output.
     let output = site.run(&[&args[..], &["--json"]].concat());
     assert_eq!((output.status.code(), refusal_code(&output_text(&output)).as_str()), (Some(1), "name_mismatch"));
@@ -264,8 +264,8 @@ fn whoami_and_owners_go_by_the_checked_roster() {
     let server = ScriptedController::new(world.clone(), vec![look(roster_view(&world)), look(roster_view(&world))]);
     let site = Workstation::alice(&world, server.port);
     let fingerprint: Fingerprint = world.alice.key.public().fingerprint();
-    assert_exit(&site.run(&["whoami"]), 0, "owner");
-    let output = site.run(&["owners", "-o", "wide"]);
+    assert_exit(&site.run(&["account", "whoami"]), 0, "owner");
+    let output = site.run(&["account", "owners", "-o", "wide"]);
     assert_exit(&output, 0, &fingerprint.to_string());
     for name in ["alice", "bob", "victor", "viewer", "passkey"] {
         assert!(output_text(&output).contains(name), "{name}: {}", output_text(&output));
@@ -274,7 +274,7 @@ fn whoami_and_owners_go_by_the_checked_roster() {
 
     let gone = step("GET /api/host/roster", Caller::Alice, |_, _| (403, refusal("actor_required")));
     let server = ScriptedController::new(world.clone(), vec![gone]);
-    let output = Workstation::alice(&world, server.port).run(&["whoami"]);
+    let output = Workstation::alice(&world, server.port).run(&["account", "whoami"]);
     assert_exit(&output, 0, "alice");
     let text = output_text(&output);
     let role = text.lines().find(|line| line.trim_start().starts_with("role ")).unwrap();
@@ -284,7 +284,7 @@ fn whoami_and_owners_go_by_the_checked_roster() {
         ..roster_view(&world)
     };
     let server = ScriptedController::new(world.clone(), vec![look(forged)]);
-    let text = Workstation::alice(&world, server.port).assert_refused(&["owners"], 1, "bundle_invalid");
+    let text = Workstation::alice(&world, server.port).assert_refused(&["account", "owners"], 1, "bundle_invalid");
     assert!(!text.contains("victor"), "{text}");
 }
 
@@ -295,7 +295,7 @@ fn new_passphrase_is_typed_twice_without_echo() {
     let site = Workstation::bare(&world);
     let controller = format!("https://localhost:{}", server.port);
     let root = site.path("given.pem");
-    let args = ["login", "--controller", &controller, "--root", path_arg(&root), "--name", "alice", "--no-wait"];
+    let args = ["login", &controller, "--root", path_arg(&root), "--name", "alice", "--no-wait"];
     let in_json = [&args[..], &["--json"]].concat();
     let (done, text) = site.on_terminal(&in_json, &[PASSPHRASE, "another phrase"]);
     assert!(!done && refusal_code(&text) == "passphrase_mismatch", "{text}");
@@ -332,11 +332,11 @@ fn order_passkey_application_needs_owner_key_and_confirmation() {
     site.write("passkey.json", &json::to_string(&form).unwrap(), 0o600);
     site.write("broken.json", "{}", 0o600);
     let file = |name: &str| site.path(name).to_str().unwrap().to_owned();
-    assert_exit(&site.run(&["passkey", "orders", &file("broken.json"), "--yes"]), 1, "broken.json");
-    let output = site.run(&["passkey", "orders", &file("passkey.json"), "--yes"]);
+    assert_exit(&site.run(&["account", "passkey", "orders", &file("broken.json"), "--yes"]), 1, "broken.json");
+    let output = site.run(&["account", "passkey", "orders", &file("passkey.json"), "--yes"]);
     let (code, whole) = (owner::verification_code(passkey.public()), passkey.public().fingerprint());
     assert_exit(&output, 0, &format!("lucia-enrollment-worker owner approve {code} --fingerprint {whole}"));
-    let output = site.run(&["passkey", "orders", &file("passkey.json")]);
+    let output = site.run(&["account", "passkey", "orders", &file("passkey.json")]);
     assert_exit(&output, 64, "--yes");
     let [first, second] = whole.display_rows();
     assert!(
@@ -346,13 +346,14 @@ fn order_passkey_application_needs_owner_key_and_confirmation() {
     );
     // Pasted on a terminal, which shows a hint first.
     let pasted = format!("{}\r\u{4}", json::to_string(&form).unwrap());
-    let (done, text) = site.on_terminal(&["passkey", "orders", "-", "--json"], &[&pasted, "no"]);
+    let (done, text) = site.on_terminal(&["account", "passkey", "orders", "-", "--json"], &[&pasted, "no"]);
     assert!(!done && text.contains("Ctrl-D") && refusal_code(&text) == "not_confirmed", "{text}");
     // Redirected, the terminal still answers. The file cannot, even with text beyond the limit.
-    let (done, text) = site.on_terminal(&["passkey", "orders", "-", "--json", "<", &file("passkey.json")], &["no"]);
+    let (done, text) =
+        site.on_terminal(&["account", "passkey", "orders", "-", "--json", "<", &file("passkey.json")], &["no"]);
     assert!(!done && refusal_code(&text) == "not_confirmed", "{text}");
     site.write("padded.json", &format!("{:HOST_BODY_MAX$}yes\n", site.read("passkey.json")), 0o600);
-    let (done, text) = site.on_terminal(&["passkey", "orders", "-", "<", &file("padded.json")], &[]);
+    let (done, text) = site.on_terminal(&["account", "passkey", "orders", "-", "<", &file("padded.json")], &[]);
     assert!(!done && text.contains("--yes"), "{text}");
     let application: Application = json::from_str(&server.finish()[2].body, HOST_BODY_MAX, 8).unwrap();
     assert_eq!(application.verify_with_roster(Some(&world.roster)).unwrap(), *passkey.public());
@@ -397,7 +398,7 @@ fn roster_rollback_is_rejected() {
     site.write("owner.roster", &former, 0o600);
     site.assert_owners(Err("roster_older"));
     site.write(&note, "{}", 0o600);
-    assert_exit(&site.run(&["owners"]), 1, &note);
+    assert_exit(&site.run(&["account", "owners"]), 1, &note);
     server.finish();
 }
 

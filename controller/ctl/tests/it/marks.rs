@@ -55,7 +55,7 @@ fn unusable_lock_is_named_and_nothing_is_recorded() {
     let server = ScriptedController::new(world.clone(), vec![respond_with("GET /api/host/roster", &view)]);
     let site = Workstation::alice(&world, server.port);
     std::os::unix::fs::symlink(site.path("elsewhere"), site.path(".luciactl.lock")).unwrap();
-    assert_exit(&site.run(&["owners"]), 1, ".luciactl.lock");
+    assert_exit(&site.run(&["account", "owners"]), 1, ".luciactl.lock");
     assert!(!site.path("elsewhere").exists());
     let marks = std::fs::read_dir(&site.dir).unwrap().map(|entry| entry.unwrap().file_name());
     assert_eq!(marks.filter(|name| name.to_string_lossy().starts_with("owner.bundle")).count(), 0);

@@ -312,8 +312,9 @@ fn approval_also_signs_the_admission() {
         world.clone(),
         vec![serve_roster(&world), seen(), serve_nodes(&world), approve, accept_draft(), accept_signature()],
     );
-    let base = ["approve", code.as_str(), "--fingerprint", &key, "--hostname", &hostname, "--disk", "wwn-0x5"];
-    let output = Workstation::alice(&world, server.port).run(&[&base[..], &["--erase", "ERASE", "--verbose"]].concat());
+    let base =
+        ["machines", "approve", code.as_str(), "--fingerprint", &key, "--hostname", &hostname, "--disk", "wwn-0x5"];
+    let output = Workstation::alice(&world, server.port).run(&[&base[..], &["--yes", "--verbose"]].concat());
     assert_exit(&output, 0, "(admit)");
     let [first, second] = world.node.fingerprint.display_rows();
     assert!(output_text(&output).contains(&format!("  {first}\n  {second}\n")), "{}", output_text(&output));
@@ -335,8 +336,18 @@ fn approval_also_signs_the_admission() {
     // With a wrong fingerprint or no confirmation, nothing is approved or ordered.
     let server = ScriptedController::new(world.clone(), vec![serve_roster(&world), seen()]);
     let other = world.other.fingerprint.to_string();
-    let args =
-        ["approve", code.as_str(), "--fingerprint", &other, "--hostname", &hostname, "--disk", "wwn-0x5", "--yes"];
+    let args = [
+        "machines",
+        "approve",
+        code.as_str(),
+        "--fingerprint",
+        &other,
+        "--hostname",
+        &hostname,
+        "--disk",
+        "wwn-0x5",
+        "--yes",
+    ];
     Workstation::alice(&world, server.port).assert_refused(&args, 1, "fingerprint_mismatch");
     server.finish();
     let server = ScriptedController::new(world.clone(), vec![serve_roster(&world), seen(), serve_nodes(&world)]);
@@ -366,7 +377,18 @@ fn foreseeable_refusal_comes_before_the_order_is_shown() {
         let mut script = vec![serve_roster(&world), seen(phase)];
         script.extend(asks.then(|| serve_nodes(&world)));
         let server = ScriptedController::new(world.clone(), script);
-        let args = ["approve", code.as_str(), "--fingerprint", &key, "--hostname", hostname, "--disk", disk, "--yes"];
+        let args = [
+            "machines",
+            "approve",
+            code.as_str(),
+            "--fingerprint",
+            &key,
+            "--hostname",
+            hostname,
+            "--disk",
+            disk,
+            "--yes",
+        ];
         let text = Workstation::alice(&world, server.port).assert_refused(&args, 1, "not_approved");
         assert_eq!(text.lines().count(), 1, "{text}");
         server.finish();
@@ -388,7 +410,7 @@ fn admit_signs_no_unconfirmed_name_or_replacement() {
     let task = task("");
     let seen =
         |more: &str| respond_with("GET /api/host/onboarding", &onboarding_view(&world, "AwaitingEnrollment", more));
-    let base = ["admit", code.as_str(), "--fingerprint", &key];
+    let base = ["machines", "sign-approval", code.as_str(), "--fingerprint", &key];
     let (name, other) = (world.node.hostname.as_str(), world.other.node_id.as_str());
     for (more, args, script, replaced) in [
         (&task, &["--hostname", name][..], vec![], None),
@@ -453,11 +475,11 @@ fn node_decisions_are_signed_orders() {
     let ended_at = world.now.minus(std::time::Duration::from_secs(40 * 24 * 3600));
     let lapsed = format!(r#","certificateExpiresAt":"{ended_at}","address":"192.0.2.7""#);
     let name = world.node.hostname.to_string();
-    let keep = ["clone", "keep", &name, "--start", &start, "--yes"];
-    let split = ["clone", "split", &name, "--yes"];
-    let remove = ["remove", &name, "--yes"];
-    let release = ["release-lapse", &name, "--yes"];
-    let rename = ["rename", &name, "web-2", "--yes"];
+    let keep = ["nodes", "clone", "keep", &name, "--start", &start, "--yes"];
+    let split = ["nodes", "clone", "split", &name, "--yes"];
+    let remove = ["nodes", "remove", &name, "--yes"];
+    let release = ["nodes", "release-lapse", &name, "--yes"];
+    let rename = ["nodes", "rename", &name, "web-2", "--yes"];
     let kinds = vec![AgentKind { kind: "rename".parse().unwrap(), supported: true, rule: Some(Rule::Allow) }];
     let (node_id, hostname) = (world.node.node_id.clone(), world.node.hostname.clone());
     let line =
@@ -539,7 +561,7 @@ fn rename_uses_plain_call_with_older_agent_or_controller() {
         vec![serve_roster(&world), serve_nodes(&world), serve_nodes(&world), renamed],
     );
     Workstation::alice(&world, server.port).assert_refused(
-        &["rename", &name, "web-2", "--yes"],
+        &["nodes", "rename", &name, "web-2", "--yes"],
         77,
         "invalid_onboarding_request",
     );
@@ -578,7 +600,8 @@ fn rename_is_refused_until_machine_reports_the_name() {
         world.clone(),
         vec![serve_roster(&world), serve_nodes(&world), respond_with(AGENTS, &agents)],
     );
-    let output = Workstation::alice(&world, server.port).run(&["rename", world.node.hostname.as_str(), "web-2"]);
+    let output =
+        Workstation::alice(&world, server.port).run(&["nodes", "rename", world.node.hostname.as_str(), "web-2"]);
     assert_exit(&output, 1, "hostnamectl set-hostname web-2");
     server.finish();
 }

@@ -34,14 +34,17 @@ fn unauthorized_signer_is_refused_before_order_is_shown() {
     let (code, hex) = (world.node.fingerprint.verification_code(), world.node.fingerprint.to_string());
     let (code, name, start) = (code.as_str(), world.node.hostname.as_str(), "09".repeat(16));
     let verbs: [(OrderKind, Vec<&str>); 9] = [
-        (OrderKind::Admit, vec!["approve", code, "--fingerprint", &hex, "--hostname", name, "--disk", "wwn-0x5"]),
-        (OrderKind::Admit, vec!["admit", code, "--fingerprint", &hex, "--hostname", name]),
-        (OrderKind::SshKey, vec!["keys", "add", "alice", &file, "--label", "desk", "--all"]),
+        (
+            OrderKind::Admit,
+            vec!["machines", "approve", code, "--fingerprint", &hex, "--hostname", name, "--disk", "wwn-0x5"],
+        ),
+        (OrderKind::Admit, vec!["machines", "sign-approval", code, "--fingerprint", &hex, "--hostname", name]),
+        (OrderKind::SshKey, vec!["keys", "add", "alice", &file, "--name", "desk", "--all"]),
         (OrderKind::SshKey, vec!["keys", "remove", "alice", "desk", "--all"]),
-        (OrderKind::CloneDecision, vec!["clone", "keep", name, "--start", &start]),
-        (OrderKind::CloneDecision, vec!["clone", "split", name]),
-        (OrderKind::ReleaseLapse, vec!["release-lapse", name]),
-        (OrderKind::RemoveIdentity, vec!["remove", name]),
+        (OrderKind::CloneDecision, vec!["nodes", "clone", "keep", name, "--start", &start]),
+        (OrderKind::CloneDecision, vec!["nodes", "clone", "split", name]),
+        (OrderKind::ReleaseLapse, vec!["nodes", "release-lapse", name]),
+        (OrderKind::RemoveIdentity, vec!["nodes", "remove", name]),
         (OrderKind::RemoveIdentity, vec!["sign", code]),
     ];
     let forbidden = world.draft(OrderKind::RemoveIdentity, |_| ());
@@ -67,13 +70,14 @@ fn unauthorized_signer_is_refused_before_order_is_shown() {
             ),
             // No policy forbids a revocation.
             "keys" if args[1] == "remove" => continue,
-            "remove" => (args, vec![serve_nodes(&world)]),
+            "nodes" if args[1] == "remove" => (args, vec![serve_nodes(&world)]),
             _ => (args, vec![]),
         };
         refused(forbids, more, &args, "kind_forbidden", &format!("policy set {}=allow", kind.as_str()));
     }
     // Signing never works over the socket.
-    for args in [&["sign", code][..], &["admit", code, "--yes"], &["release-lapse", name]] {
+    for args in [&["sign", code][..], &["machines", "sign-approval", code, "--yes"], &["nodes", "release-lapse", name]]
+    {
         assert_exit(&site.run(&[&["--socket", "/nowhere/s"], args].concat()), 64, "luciactl login");
     }
 }
@@ -113,16 +117,16 @@ fn failure_after_showing_an_order_reports_signing_outcome() {
     let again = |text: &str| text.contains("luciactl sign ");
     for (args, more, exit, refusal, signed) in [
         (vec!["sign", code.as_str()], vec![look()], 64, "usage", false),
-        (vec!["remove", name], vec![serve_nodes(&world)], 64, "usage", false),
+        (vec!["nodes", "remove", name], vec![serve_nodes(&world)], 64, "usage", false),
         (
-            vec!["remove", name, "--yes"],
+            vec!["nodes", "remove", name, "--yes"],
             vec![serve_nodes(&world), refuse("POST /api/host/orders", 503, "registry_full")],
             1,
             "registry_full",
             false,
         ),
         (
-            vec!["remove", name, "--yes"],
+            vec!["nodes", "remove", name, "--yes"],
             vec![serve_nodes(&world), accept_draft(), refuse(sign, 409, "intent_refused")],
             77,
             "intent_refused",
@@ -149,8 +153,18 @@ fn failure_after_showing_an_order_reports_signing_outcome() {
     // A failed approval orders nothing. One whose order was refused says what it is waiting for.
     let key = world.node.fingerprint;
     let (machine_code, hex) = (key.verification_code(), key.to_string());
-    let args =
-        ["approve", machine_code.as_str(), "--fingerprint", &hex, "--hostname", name, "--disk", "wwn-0x5", "--yes"];
+    let args = [
+        "machines",
+        "approve",
+        machine_code.as_str(),
+        "--fingerprint",
+        &hex,
+        "--hostname",
+        name,
+        "--disk",
+        "wwn-0x5",
+        "--yes",
+    ];
     let seen = || respond_with("GET /api/host/onboarding", &onboarding_view(&world, "Discovered", ""));
     let line = format!("POST /api/host/devices/{}/approve-install", world.node.node_id);
     let server = ScriptedController::new(
@@ -218,7 +232,7 @@ fn bundle_rollback_is_rejected() {
     assert_eq!(site.mode(&note), 0o600);
     assert!(site.read(&note).contains(r#""version":9"#), "{}", site.read(&note));
     site.write(&note, "{}", 0o600);
-    assert_exit(&site.run(&["owners"]), 1, "owner.bundle-");
+    assert_exit(&site.run(&["account", "owners"]), 1, "owner.bundle-");
     server.finish();
 }
 
@@ -241,7 +255,7 @@ fn marks_are_per_fleet_and_survive_concurrent_runs() {
     let entry =
         config_toml(second.port).split_once('\n').unwrap().1.replace(".home]", ".away]").replace("given", "other");
     site.write("luciactl.toml", &format!("{}{entry}", config_toml(server.port)), 0o600);
-    let run = || site.run(&["owners"]);
+    let run = || site.run(&["account", "owners"]);
     let runs: Vec<_> = std::thread::scope(|scope| {
         let runs: Vec<_> = (0..8).map(|_| scope.spawn(run)).collect();
         runs.into_iter().map(|run| run.join().unwrap()).collect()
@@ -249,7 +263,7 @@ fn marks_are_per_fleet_and_survive_concurrent_runs() {
     for output in runs {
         assert_exit(&output, 0, "Roster 5");
     }
-    assert_exit(&site.run(&["--context", "away", "owners"]), 0, "Roster 1");
+    assert_exit(&site.run(&["--context", "away", "account", "owners"]), 0, "Roster 1");
     assert_exit(&run(), 0, "Roster 5");
     server.finish();
     second.finish();

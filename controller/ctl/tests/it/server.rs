@@ -295,7 +295,7 @@ pub(crate) fn worker_time(world: &OrderWorld, request_line: &str, time: UnixTime
 
 /// The test world's two nodes, which report no keys.
 pub(crate) fn node_states(world: &OrderWorld) -> serde_json::Value {
-    let node = |node: &TestNode| serde_json::json!({"nodeId": node.node_id, "hostname": node.hostname, "hasOldAgent": false, "reportedAt": world.now, "lines": []});
+    let node = |node: &TestNode| serde_json::json!({"nodeId": node.node_id, "hostname": node.hostname, "reportedAt": world.now, "lines": []});
     serde_json::json!({"serverTime": world.now, "nodes": [node(&world.node), node(&world.other)]})
 }
 

@@ -1,4 +1,4 @@
-//! Read-only sessions against a controller that lacks them. The full scenario is in `tests/it/sessions.rs`.
+//! Read-only sessions against a controller that refuses them. The full scenario is in `tests/it/sessions.rs`.
 
 use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt as _;
@@ -7,12 +7,12 @@ use crate::server::{Caller, ScriptedController, refusal, respond_with, step};
 use crate::workstation::{Workstation, path_arg, program, refusal_code, roster_view, world};
 
 #[test]
-fn an_older_controller_is_read_with_the_owner_key() {
+fn owner_key_reads_when_a_session_is_refused() {
     let world = world();
-    let unknown = || step("POST /api/host/read-only-sessions", Caller::Alice, |_, _| (404, refusal("not_found")));
+    let refused = || step("POST /api/host/read-only-sessions", Caller::Alice, |_, _| (403, refusal("role_required")));
     let server = ScriptedController::new(
         world.clone(),
-        vec![unknown(), respond_with("GET /api/host/roster", &roster_view(&world)), unknown()],
+        vec![refused(), respond_with("GET /api/host/roster", &roster_view(&world)), refused()],
     );
     let site = Workstation::alice(&world, server.port);
     let mut openssl = program("openssl");
@@ -28,10 +28,10 @@ fn an_older_controller_is_read_with_the_owner_key() {
     site.write("owner.key", &String::from_utf8(openssl.output().unwrap().stdout).unwrap(), 0o600);
     DirBuilder::new().mode(0o700).create(site.path("run")).unwrap();
 
-    let (done, text) = site.on_terminal(&["owners"], &["passphrase"]);
+    let (done, text) = site.on_terminal(&["account", "owners"], &["passphrase"]);
     assert!(done && text.contains("victor") && !text.contains("session"), "{text}");
-    let (done, text) = site.on_terminal(&["--json", "session", "start"], &["passphrase"]);
-    assert!(!done && refusal_code(&text) == "controller_too_old", "{text}");
+    let (done, text) = site.on_terminal(&["--json", "account", "session", "start"], &["passphrase"]);
+    assert!(!done && refusal_code(&text) == "role_required", "{text}");
     assert_eq!(site.path("run/luciactl").read_dir().unwrap().count(), 0);
     server.finish();
 }

@@ -28,7 +28,7 @@ fn a_prefix_signs_only_an_order_that_was_read() {
     );
     let site = Workstation::alice(&world, server.port);
     site.assert_refused(&["sign", prefix, "--yes"], 64, "code_needed");
-    site.assert_refused(&["stop", prefix, "--yes"], 64, "code_needed");
+    site.assert_refused(&["orders", "stop", prefix, "--yes"], 64, "code_needed");
     let (done, text) = site.on_terminal(&["sign", prefix], &["yes"]);
     assert!(done && text.contains(code.as_str()), "{text}");
     server.finish();

@@ -37,25 +37,25 @@ fn token_is_created_shown_once_and_removed_by_name() {
     ];
     let server = ScriptedController::new(world.clone(), script);
     let site = Workstation::alice(&world, server.port);
-    let add = ["token", "add", "prometheus", "--scope", "status,nodes", "--days", "90"];
+    let add = ["account", "token", "add", "prometheus", "--scope", "status,nodes", "--days", "90"];
     let output = site.run(&add);
     assert_exit(&output, 0, secret.reveal());
     assert_eq!(String::from_utf8_lossy(&output.stdout), format!("{}\n", secret.reveal()));
     assert!(!String::from_utf8_lossy(&output.stderr).contains(secret.reveal()), "{output:?}");
-    let output = site.run(&["token", "list"]);
+    let output = site.run(&["account", "token", "list"]);
     assert_exit(&output, 0, "prometheus");
     assert!(output_text(&output).contains(code) && !output_text(&output).contains(secret.reveal()), "{output:?}");
-    site.assert_refused(&["token", "remove", "nightly"], 66, "not_found");
-    let output = site.run(&["token", "remove", "prometheus"]);
+    site.assert_refused(&["account", "token", "remove", "nightly"], 66, "not_found");
+    let output = site.run(&["account", "token", "remove", "prometheus"]);
     assert_exit(&output, 0, "");
     assert!(!output_text(&output).contains("prometheus"), "{output:?}");
     server.finish();
     for wrong in [vec!["--scope", "all", "--days", "1"], vec!["--scope", "nodes", "--days", "91"], vec!["--days", "1"]]
     {
-        assert_exit(&site.run(&[&["token", "add", "x"][..], &wrong].concat()), 64, "--");
+        assert_exit(&site.run(&[&["account", "token", "add", "x"][..], &wrong].concat()), 64, "--");
     }
-    assert_exit(&site.run(&["token", "add", "x", "--scope", "nodes,nodes", "--days", "1"]), 64, "--scope");
-    assert_exit(&site.run(&["token", "add", "--help"]), 0, "luciactl account token add prometheus");
+    assert_exit(&site.run(&["account", "token", "add", "x", "--scope", "nodes,nodes", "--days", "1"]), 64, "--scope");
+    assert_exit(&site.run(&["account", "token", "add", "--help"]), 0, "luciactl account token add prometheus");
 }
 
 #[test]

@@ -81,14 +81,13 @@ fn updates_services_and_usage_are_shown() {
     let containers = r#"{"containers":{"containers":{"count":1,"first":[{"name":"web","image":"nginx","state":"running","restarts":2}]}}}"#;
     let (name, view, units) =
         (one.hostname.as_str(), || serve_node(&world, "", &more), || serve_query(one, 200, units));
-    let cases: [(&[&str], _, _); 8] = [
+    let cases: [(&[&str], _, _); 7] = [
         (&["updates"], vec![serve_updates(&world, "Idle", 2, 60)], 0),
         (
             &["updates", "--label", "role=db"],
             vec![serve_labels(&[&world.other]), serve_updates(&world, "Idle", 2, 60)],
             0,
         ),
-        (&["updates"], vec![step("GET /api/host/updates", Caller::Alice, |_, _| (404, refusal("not_found")))], 1),
         (&["updates"], vec![serve_updates(&world, "Failed", 0, 60)], 0),
         (&["updates", "--node", name], vec![view()], 0),
         (&["services", name], vec![units(), view(), serve_query(one, 200, containers)], 0),
@@ -105,7 +104,7 @@ fn updates_services_and_usage_are_shown() {
     }
     expect_test::expect_file!["snapshots/updates-and-logs.txt"].assert_eq(&normalize_output(&world, &text, &[]));
     serve(&world, &site, vec![serve_nodes(&world), view()]);
-    assert_exit(&site.run(&["node", name]), 0, "/var: 75 %");
+    assert_exit(&site.run(&["nodes", "show", name]), 0, "/var: 75 %");
 }
 
 #[test]
@@ -244,16 +243,14 @@ fn result_follows_all_waves_and_says_why_they_stopped() {
             result(orders[1], &world.other),
         ];
         serve(&world, &site, steps);
-        let run = site.run(&["result", orders[0].verification_code().as_str(), "--wait"]);
+        let run = site.run(&["orders", "result", orders[0].verification_code().as_str(), "--wait"]);
         assert_exit(&run, 1, "It is waiting.");
         text += &format!("--- {state}\n{}", output_text(&run));
     }
     expect_test::expect_file!["snapshots/waves.txt"].assert_eq(&text);
-    for command in ["orders", "updates"] {
-        let canceled = rollout_json(&[&first, &paused.replace(r#"state":"waiting"#, r#"state":"stopped"#)]);
-        serve(&world, &site, vec![answer("DELETE /api/host/rollouts/*", canceled)]);
-        assert_exit(&site.run(&[command, "cancel", orders[0].verification_code().as_str()]), 0, "1 wave ");
-    }
+    let canceled = rollout_json(&[&first, &paused.replace(r#"state":"waiting"#, r#"state":"stopped"#)]);
+    serve(&world, &site, vec![answer("DELETE /api/host/rollouts/*", canceled)]);
+    assert_exit(&site.run(&["orders", "cancel", orders[0].verification_code().as_str()]), 0, "1 wave ");
 }
 
 /// One order of a script for each of the two nodes.
@@ -275,7 +272,7 @@ fn retry_repeats_only_what_an_owner_had_signed() {
         answer(ROLLOUT, rollout_json(&[&failed, &skipped]))
     };
     serve(&world, &site, vec![answer("GET /api/host/orders/*/progress", failed.clone()), stopped_after(&two)]);
-    let run = site.run(&["result", order_id(&one).verification_code().as_str()]);
+    let run = site.run(&["orders", "result", order_id(&one).verification_code().as_str()]);
     assert_exit(&run, 1, "It is stopped.");
     let printed = output_text(&run);
     let command: Vec<_> =

@@ -140,8 +140,8 @@ impl Workstation {
     #[track_caller]
     pub(crate) fn assert_owners(&self, want: Result<&str, &str>) {
         match want {
-            Ok(shown) => assert_exit(&self.run(&["owners"]), 0, shown),
-            Err(code) => drop(self.assert_refused(&["owners"], 1, code)),
+            Ok(shown) => assert_exit(&self.run(&["account", "owners"]), 0, shown),
+            Err(code) => drop(self.assert_refused(&["account", "owners"], 1, code)),
         }
     }
 }

@@ -13,7 +13,6 @@ use lucia_proto::node::first_contact::Accepted;
 use lucia_proto::node::requests::RequestsReply;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::old_client::Vocabulary;
 use super::request::{CheckedCall, Reply, json_ok, long_poll_reply};
 use crate::http::answer::into_response;
 use crate::http::state::{AppState, run_blocking, wait_for_stop};
@@ -95,7 +94,7 @@ pub(super) fn long_poll_worker_time(state: &AppState, request: &CheckedCall<'_>)
 pub(super) fn long_poll_progress(state: &AppState, request: &CheckedCall<'_>) -> Result<Reply, Refusal> {
     let (code, params) = (request.path_code()?.clone(), request.query_params()?);
     let (after, until) = (params.parse_after_cursor::<u64>()?, Instant::now() + params.wait);
-    let (state, vocabulary) = (state.clone_without_body_reservation(), Vocabulary::from_headers(request.headers));
+    let state = state.clone_without_body_reservation();
     Ok(Reply::Later(Box::pin(async move {
         let (mut changes, mut interval) = (state.shared.parts.orders.subscribe_changes(), POLL_INTERVAL_FIRST);
         loop {
@@ -103,7 +102,7 @@ pub(super) fn long_poll_progress(state: &AppState, request: &CheckedCall<'_>) ->
             let code = code.clone();
             let view = run_blocking(&state, move |parts| parts.jobs.order_progress(&code)).await?;
             if after != Some(view.version) || Instant::now() >= until || *state.shared.stop.borrow() {
-                return Ok(into_response(vocabulary.translate(json_ok::<on::Progress>(Ok(view))?)));
+                return Ok(into_response(json_ok::<on::Progress>(Ok(view))?));
             }
             drop(view);
             await_before_deadline(&state, until, async {

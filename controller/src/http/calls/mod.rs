@@ -8,7 +8,6 @@ mod files;
 mod fleet;
 mod jobs;
 mod machines;
-mod old_client;
 mod orders;
 mod owners;
 mod query;
@@ -26,7 +25,6 @@ use http::StatusCode;
 use lucia_people::calls::{PeopleCall, on};
 use lucia_proto::calls::Endpoint;
 
-use self::old_client::Vocabulary;
 use self::request::{json_ok, not_found_and_close};
 use super::answer::{HttpAnswer, into_response};
 use super::route::Route;
@@ -54,15 +52,6 @@ pub(super) async fn dispatch(state: &AppState, request: CheckedCall<'_>) -> Resu
         Route::People(PeopleCall::WorkerTime) => return jobs::long_poll_worker_time(state, &request),
         Route::People(PeopleCall::Progress) => return jobs::long_poll_progress(state, &request),
         Route::People(PeopleCall::Ask) => return jobs::query_node(state, &request).await,
-        Route::People(
-            call @ (PeopleCall::Drafts
-            | PeopleCall::DropDraft
-            | PeopleCall::StateOrders
-            | PeopleCall::AddRollout
-            | PeopleCall::MakeRollout
-            | PeopleCall::Rollout
-            | PeopleCall::CancelRollout),
-        ) => Vocabulary::from_headers(headers).translate(dispatch_people_call(state, call, &request).await?),
         Route::People(call) => dispatch_people_call(state, call, &request).await?,
         Route::Page(page) => page::serve_page(state, page, target, headers).await?,
     };
@@ -156,7 +145,7 @@ async fn dispatch_people_call(
         PeopleCall::JoinTokens => json_ok::<on::JoinTokens>(owners::list_join_tokens(state).await),
         PeopleCall::Drafts => json_ok::<on::Drafts>(orders::list_drafts(state, request).await),
         PeopleCall::States => json_ok::<on::States>(orders::list_states(state, request).await),
-        PeopleCall::StateOrders => json_ok::<on::StateOrders>(orders::list_state_orders(state, request).await),
+        PeopleCall::StateOrders => json_ok::<on::StateOrders>(orders::list_state_orders(state).await),
         PeopleCall::AddDraft => json_ok::<on::AddDraft>(orders::add_draft(state, request).await),
         PeopleCall::MakeDraft => json_ok::<on::MakeDraft>(orders::create_draft_from_form(state, request).await),
         PeopleCall::Draft => json_ok::<on::Draft>(orders::get_draft(state, request).await),

@@ -10,7 +10,6 @@ use lucia_proto::orders::OrderHead;
 use lucia_proto::owners::owner::Role;
 use lucia_proto::pki::key::VerificationCode;
 
-use super::old_client::Vocabulary;
 use super::request::{Caller, CheckedCall};
 use crate::http::state::{AppState, run_blocking};
 use crate::parts::Requester;
@@ -19,17 +18,11 @@ use crate::refusal::Refusal;
 /// Lists the newest drafts, or those older than the one whose code is `after`.
 pub(super) async fn list_drafts(state: &AppState, request: &CheckedCall<'_>) -> Result<DraftsView, Refusal> {
     let after: Option<VerificationCode> = request.query_params()?.parse_after_cursor()?;
-    let vocabulary = Vocabulary::from_headers(request.headers);
-    let is_listed = move |kind| vocabulary.has_kind(kind);
-    run_blocking(state, move |parts| parts.orders.list_drafts_of_kinds(after.as_ref(), is_listed)).await
+    run_blocking(state, move |parts| parts.orders.list_drafts(after.as_ref())).await
 }
 
-pub(super) async fn list_state_orders(state: &AppState, request: &CheckedCall<'_>) -> Result<StateOrdersView, Refusal> {
-    let vocabulary = Vocabulary::from_headers(request.headers);
-    let mut view = run_blocking(state, |parts| Ok(parts.orders.state_orders())).await?;
-    view.orders
-        .retain(|one| OrderHead::parse(&one.order.draft.head_json).is_ok_and(|head| vocabulary.has_kind(head.kind)));
-    Ok(view)
+pub(super) async fn list_state_orders(state: &AppState) -> Result<StateOrdersView, Refusal> {
+    run_blocking(state, |parts| Ok(parts.orders.state_orders())).await
 }
 
 pub(super) async fn list_states(state: &AppState, request: &CheckedCall<'_>) -> Result<StatesView, Refusal> {

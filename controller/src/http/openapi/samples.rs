@@ -145,7 +145,7 @@ fn agent_update() -> Value {
 fn node_line() -> Value {
     json!({
         "nodeId": ID, "hostname": "web-1", "newHostname": "web-2", "formerHostname": "web-0", "renameStep": "worker",
-        "keysSkipped": ["alice"], "failedUnits": 2, "systemdUnreachable": true, "rejectedCloneAddress": "192.0.2.7",
+        "failedUnits": 2, "systemdUnreachable": true, "rejectedCloneAddress": "192.0.2.7",
         "usageUnknown": true, "stalledUpdate": "shop", "unmeasuredDisks": ["/srv"], "ignoredDisks": ["disk.srv"],
         "agentUpdate": agent_update(), "attention": "update check failed", "removing": true,
         "refused": "why", "verificationCode": CODE, "state": "Online", "address": "2001:db8::1", "lastSeenAt": AT, "certificateExpiresAt": AT, "frozen": true,
@@ -317,7 +317,7 @@ fn people() -> Vec<Sample> {
         Sample::new::<StatesView>(
             "StatesView",
             json!({"serverTime": AT, "next": "web-1", "nodes": [{
-                "nodeId": ID, "hostname": "web-1", "hasOldAgent": false, "reportedAt": AT, "problem": "why", "lines": [state_line()],
+                "nodeId": ID, "hostname": "web-1", "reportedAt": AT, "problem": "why", "lines": [state_line()],
             }]}),
         ),
         Sample::new::<DraftView>("DraftView", order),

@@ -140,13 +140,6 @@ impl Fleet {
                 .filter(is_from_present)
                 .is_some_and(|last| reports_no_job(&last.extensions, order))
     }
-
-    /// Returns what the node's agent supports, if it has sent a heartbeat.
-    pub(crate) fn supported_kinds(&self, id: &NodeId) -> Option<SupportedKinds> {
-        lock(&self.nodes.get(id)?.state)
-            .last_heartbeat()
-            .map(|heartbeat| SupportedKinds::from_features(&heartbeat.features))
-    }
 }
 
 fn not_current_instance_refusal() -> Refusal {

@@ -3,9 +3,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use lucia_people::agents::{
-    AgentLine, AgentUpdate, AgentsView, accounts_with_skipped_ssh_keys, versions_with_several_builds,
-};
+use lucia_people::agents::{AgentLine, AgentUpdate, AgentsView, versions_with_several_builds};
 use lucia_people::diagnosis::RefusedOrder;
 use lucia_people::host_api::{NodeLine, NodeOrderStatus, NodeView, Rename, Sample};
 use lucia_people::name_order::natural_sort_key;
@@ -425,7 +423,6 @@ fn build_node_line(machine: &MachineRow, state: &NodeState, is_revoked: bool, no
         unprovisioned: None,
         muted_until: None,
         usage_unknown: extension(agent::STALE_USAGE).is_some(),
-        keys_skipped: heartbeat.map(|heartbeat| accounts_with_skipped_ssh_keys(heartbeat)).unwrap_or_default(),
         directory: record.and_then(|record| Some(record.last_heartbeat.as_ref()?.directory.as_ref()?.state)),
     })
 }

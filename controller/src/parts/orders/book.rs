@@ -144,7 +144,6 @@ impl OrderBook {
 pub(super) fn parse_order_row(row: OrderRow) -> Option<TrackedOrder> {
     let read = row.draft.parse().ok()?;
     let (head, body, change) = (read.head().clone(), read.body().clone(), read.dated_change());
-    let row = row.with_format_for(head.kind);
     Some(TrackedOrder { id: OrderId::from_head_json(&row.draft.head_json), head, body, change, row })
 }
 

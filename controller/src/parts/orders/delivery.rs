@@ -60,8 +60,6 @@ pub(super) struct PendingOrder {
     pub(super) signed: SignedOrder,
     /// Whether it ends all instances of the identity. Each must receive it, whichever reports first.
     pub(super) splits: bool,
-    /// Whether it is a dated state order, which an agent of version 0.3 cannot read.
-    pub(super) is_dated: bool,
     /// Whether it only takes something away, so that a frozen node gets it too.
     pub(super) is_revocation: bool,
     bytes: usize,
@@ -70,17 +68,7 @@ pub(super) struct PendingOrder {
 impl PendingOrder {
     pub(super) fn new(id: OrderId, kind: OrderKind, not_after: Option<UnixTime>, signed: SignedOrder) -> Self {
         let bytes = signed.to_bytes().map_or(usize::MAX, |bytes| bytes.len());
-        Self {
-            id,
-            kind,
-            not_before: None,
-            not_after,
-            signed,
-            splits: false,
-            is_dated: false,
-            is_revocation: false,
-            bytes,
-        }
+        Self { id, kind, not_before: None, not_after, signed, splits: false, is_revocation: false, bytes }
     }
 
     fn is_delayed(&self, now: UnixTime) -> bool {
@@ -431,7 +419,6 @@ impl DeliveryState {
     ) -> Option<&PendingOrder> {
         let is_due = |order: &&Arc<PendingOrder>| {
             supported_kinds.contains(order.kind)
-                && (!order.is_dated || supported_kinds.reads_dated_states())
                 && self.is_deliverable(order, now)
                 && !order.is_delayed(now)
                 && !self.withheld.contains_key(&(node.clone(), order.id))

@@ -623,7 +623,6 @@ pub(super) fn build_delivery_index(
         if decides {
             order.not_before = revocation_deadline(orders, entry, started_at);
         }
-        order.is_dated = entry.change.is_some();
         order.is_revocation = entry.body.is_revocation();
         let order = Arc::new(order);
         if let Some(node) = entry.single_target_node().filter(|_| decides) {

@@ -100,11 +100,6 @@ fn check_draft(draft: &Draft, roster: &VerifiedRoster, now: UnixTime) -> Result<
     if read.body().rule_under(roster.policy()) == Rule::Forbid {
         return Err(order_refusal(OrderCode::KindForbidden, "the roster's policy forbids this kind of order"));
     }
-    if matches!(head.terms, Terms::Revision { .. }) && !read.body().is_revocation() {
-        let message =
-            "An order can no longer set all keys of an account. Upgrade luciactl, then run the command again.";
-        return Err(Refusal::new(Code::OrderRefused, message));
-    }
     if head.issued_at > now.plus(ORDER_AHEAD) {
         return Err(order_refusal(OrderCode::NotYet, "the draft is dated in the future"));
     }
@@ -112,7 +107,10 @@ fn check_draft(draft: &Draft, roster: &VerifiedRoster, now: UnixTime) -> Result<
         Terms::Once { not_after, .. } if not_after < now => {
             Err(order_refusal(OrderCode::Expired, "the draft has expired"))
         }
-        Terms::Once { .. } | Terms::State | Terms::Revision { .. } => Ok(()),
+        Terms::Revision { .. } => {
+            Err(order_refusal(OrderCode::NotPossible, "an order cannot set all keys of an account"))
+        }
+        Terms::Once { .. } | Terms::State => Ok(()),
     }
 }
 
@@ -297,22 +295,13 @@ impl Orders {
     /// # Errors
     /// `draft_not_found` when there is no draft of that code.
     pub fn list_drafts(&self, after: Option<&VerificationCode>) -> Result<DraftsView, Refusal> {
-        self.list_drafts_of_kinds(after, |_| true)
-    }
-
-    /// Like [`Self::list_drafts`]. Filters before paging, because a short page marks the end of the list.
-    pub(crate) fn list_drafts_of_kinds(
-        &self,
-        after: Option<&VerificationCode>,
-        is_listed: impl Fn(OrderKind) -> bool,
-    ) -> Result<DraftsView, Refusal> {
         let now = self.clock.now();
         let orders = lock(&self.book);
         let before =
             after.map(|code| orders.get_by_code(code).ok_or_else(|| order_not_found_refusal(code))).transpose()?;
         let before = before.map(|entry| (entry.row.at, entry.id));
         let entries = matching_orders_newest_first(&orders, |entry| {
-            is_listed(entry.kind()) && before.is_none_or(|before| (entry.row.at, entry.id) < before)
+            before.is_none_or(|before| (entry.row.at, entry.id) < before)
         });
         let mut weight = 0;
         let fits = |line: &DraftLine| {

@@ -162,8 +162,7 @@ impl Orders {
         }
         let reaches_frozen = entry.body.is_revocation() || entry.body.effect().resolves_clone();
         let of_node = self.fleet.delivery_wait_reason(node, reaches_frozen, |features| {
-            let kinds = SupportedKinds::from_features(features);
-            kinds.contains(entry.kind()) && (entry.change.is_none() || kinds.reads_dated_states())
+            SupportedKinds::from_features(features).contains(entry.kind())
         });
         of_node
             .or_else(|| entry.row.signed_at.is_none().then_some(WaitReason::Unsigned))

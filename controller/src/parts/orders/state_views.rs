@@ -65,14 +65,12 @@ impl Orders {
                 break;
             }
             let id = agent.node_id;
-            let has_old_agent = self.fleet.supported_kinds(&id).is_some_and(|kinds| !kinds.reads_dated_states());
             let states = lock(&self.states);
             let (report, lines) = (states.last_report(&id), states.compare(&id, roster.as_deref(), now));
             line_count += lines.len();
             nodes.push(NodeStates {
                 node_id: id,
                 hostname: agent.hostname,
-                has_old_agent,
                 reported_at: report.map(|row| row.confirmed_at),
                 problem: report.and_then(|row| row.report.problem.clone()),
                 lines: lines.into_iter().collect(),

@@ -38,10 +38,9 @@ fn agents(world: &World) -> Vec<AgentLine> {
 fn version_and_rules_are_those_of_the_last_heartbeat() {
     let world = World::new();
     let node = world.node(1);
-    // An older agent supports the kinds it always did, and reports no rules.
     report_policy(&world, &node, None, &[]);
     let before = agents(&world).pop().unwrap();
-    assert_eq!((before.version.as_ref(), before.obstacle_for(OrderKind::SshKey)), (None, None));
+    assert_eq!((before.version.as_ref(), before.obstacle_for(OrderKind::SshKey)), (None, Some(Obstacle::Unsupported)));
     let policy = OrderPolicy::allow_all()
         .with_rule(OrderKind::SshKey, Rule::TwoOwners)
         .with_rule(OrderKind::CloneDecision, Rule::Forbid);

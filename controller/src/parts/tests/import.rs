@@ -1,4 +1,4 @@
-//! The first start on the files of version 0.3. `tests/it/versions.rs` does this with a site that its programs made.
+//! The first start on the files of version 0.3.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt as _;

@@ -32,7 +32,7 @@ fn beat(site: &Site, world: &OrderWorld, node: &Machine, more: Value) {
     let mut beat = json!(node.heartbeat_report());
     beat["features"] = json!(agent::supported_features());
     beat["extensions"] =
-        json!(agent::heartbeat_extensions("0.3.0", &OrderPolicy::allow_all()).with(agent::KERNEL, "6.12.57-amd64"));
+        json!(agent::heartbeat_extensions("0.4.0", &OrderPolicy::allow_all()).with(agent::KERNEL, "6.12.57-amd64"));
     beat["orders"] = json!({"bundleVersion": world.bundle.bundle().version, "rosterVersion": world.roster.version()});
     beat.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
     let beat: Heartbeat = serde_json::from_str(&beat.to_string()).unwrap();

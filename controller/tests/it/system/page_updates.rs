@@ -50,7 +50,7 @@ impl UpdatesSite {
         let outcomes: Vec<Value> = accepted.iter().map(|order| json!({"intent": order})).collect();
         let more = json!({
             "startId": START, "features": agent::supported_features(), "runtime": {"state": "Ready"},
-            "extensions": agent::heartbeat_extensions("0.3.0", &OrderPolicy::forbid_all().with_rule(OrderKind::InstallUpdates, Rule::Allow)),
+            "extensions": agent::heartbeat_extensions("0.4.0", &OrderPolicy::forbid_all().with_rule(OrderKind::InstallUpdates, Rule::Allow)),
             "orders": {"bundleVersion": world.bundle.bundle().version, "rosterVersion": world.roster.version(), "outcomes": outcomes},
             "updates": {"state": "Idle", "checkedAt": site.now(), "count": security + 1, "securityCount": security, "restartRequired": security == 1,
                 "packages": [{"name": "openssl", "current": "3.5.1-1", "candidate": "3.5.4-1", "security": security > 0}]},

@@ -84,7 +84,6 @@ impl Finding {
             Self::Hot(_) => AlertKind::Temperature,
             Self::NoOrders(..) => AlertKind::OrdersPaused,
             Self::OtherName(..) | Self::Renaming(_) => AlertKind::Hostname,
-            Self::KeysSkipped(account) => return (AlertKind::SshKeys, Some(account.to_string())),
             Self::State(_, line) => {
                 return (AlertKind::SshKeys, Some(format!("{} {}", line.account(), line.fingerprint())));
             }

@@ -27,7 +27,6 @@ impl PendingRename {
         Some(Self {
             from: node.former_hostname.clone()?,
             to: node.hostname.clone(),
-            // An older controller does not report the step, so assume that both are still ahead.
             step: node.rename_step.unwrap_or(RenameStep::Node),
             refused: node.refused.as_ref().map(|why| escape(why.as_str())),
         })

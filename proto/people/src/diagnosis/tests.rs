@@ -63,7 +63,6 @@ fn each_finding_has_a_hint_and_a_summary() {
         (HEALTHY.to_owned(), waiting, vec!["sssd starts"]),
         (format!(r#"{HEALTHY},"newHostname":"web-2""#), NO_SAMPLES, vec!["luciactl nodes rename web-1 web-2"]),
         (format!(r#"{HEALTHY},"directory":"Failed""#), NO_SAMPLES, vec!["lucia-node-agent why"]),
-        (format!(r#"{HEALTHY},"keysSkipped":["admin"]"#), NO_SAMPLES, vec!["join --ssh-account admin"]),
         (format!(r#"{HEALTHY},"failedUnits":2"#), NO_SAMPLES, vec!["luciactl services web-1"]),
         (format!(r#"{HEALTHY},"systemdUnreachable":true"#), NO_SAMPLES, vec!["dbus"]),
         (format!(r#"{HEALTHY},"rejectedCloneAddress":"192.0.2.7""#), NO_SAMPLES, vec!["192.0.2.7"]),

@@ -21,7 +21,7 @@ pub enum SshKeyOrder {
     Grant(GrantKey),
     /// `{"revoke":{...}}`.
     Revoke(RevokeKey),
-    /// `{"account":...,"keys":[...]}`, which only agents of version 0.3 accept.
+    /// `{"account":...,"keys":[...]}`, which only stored orders have.
     WholeSet(KeySet),
 }
 

@@ -90,7 +90,7 @@ fn the_documents_commands_make_a_fleet_and_its_first_node() {
     sh(&host, "systemd-sysusers && systemd-tmpfiles --create && systemctl daemon-reload");
     set_up(&host);
     wait_for_output(&host, "luciactl status", "expires");
-    sh(&host, "luciactl machines window open --minutes 30");
+    sh(&host, "luciactl machines open --minutes 30");
 
     let medium = NodeSpec { target: Some(scratch.0.join("web-1")), ..spec("installer", 2) };
     write_installer_files(&medium.upper.join("root"), &sh(&host, "cat /etc/lucia/root.pem"));

@@ -121,7 +121,7 @@ fn barred_key_does_not_wait_for_approval(fleet: &Quickstart) {
     sh(server, &format!("cp -a {key} /root"));
     ok(ok(fleet.as_owner("luciactl nodes remove web-1 --yes")).finish());
     eventually(server, "! systemctl is-active lucia-node-agent");
-    eventually(&fleet.site, "! luciactl nodes | grep web-1 && luciactl machines window open --minutes 5");
+    eventually(&fleet.site, "! luciactl nodes | grep web-1 && luciactl machines open --minutes 5");
     let shown = assert_exit(1, server, &format!("cp -a /root/node.key {key}; lucia-node-agent join --timeout 20"));
     sh(server, &format!("{} --yes", shown.rsplit('`').nth(1).unwrap()));
     join(fleet, server, "web-1", "lucia-node-agent join");

@@ -50,7 +50,7 @@ impl Cluster {
         enter_private_network().unwrap();
         let site = Site::create(&bin, name, 16, "journal").unwrap();
         let (worker, controller) = site.up().await.unwrap();
-        site.ctl(&["window", "open", "--minutes", "30"]).unwrap();
+        site.ctl(&["machines", "open", "--minutes", "30"]).unwrap();
         let single = Dialer::new(site.address, CONTROLLER_NAME, &site.root_pem().unwrap()).unwrap();
         let node = join_node(&site, &single, 1).await;
         drop(controller);

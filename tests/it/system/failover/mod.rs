@@ -31,7 +31,7 @@ use nix::sys::signal::Signal;
 use crate::real_programs::{is_up, join_node};
 use cluster::{Cluster, RELAY, URL, eventually};
 
-const OPEN_WINDOW: [&str; 4] = ["window", "open", "--minutes", "30"];
+const OPEN_WINDOW: [&str; 4] = ["machines", "open", "--minutes", "30"];
 
 async fn is_frozen(node: &mut SimNode) -> bool {
     let answer = node.heartbeat().await.unwrap();

@@ -61,7 +61,7 @@ fn externally_revoked_node_loses_its_reader_next_cycle() {
     let (mut worker, memory) = worker(&story, 3);
     assert_eq!(worker.run_cycle(NOW).unwrap().issued, 1);
     assert_eq!(memory.0.lock().unwrap().entries.len(), 1);
-    // What `confirm-removals` and `admit --replaces` write.
+    // What `confirm-removals` and `approve --replaces` write.
     let home = story.home();
     let mut ledger = Ledger::load(&home.dir).unwrap();
     let mut transaction = ledger.begin_transaction(&home.dir, Ledger::try_lock(&home.dir).unwrap()).unwrap();

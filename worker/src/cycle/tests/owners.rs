@@ -366,11 +366,9 @@ fn freshness_request_flood_starves_no_node() {
 }
 
 #[test]
-fn controller_without_owner_support_blocks_nothing() {
+fn missing_or_foreign_answer_directory_blocks_nothing() {
     let mut story = Story::with_journal_admission();
-    for dir in ["owner-requests", "owner-responses"] {
-        std::fs::remove_dir_all(story.queue_file(dir)).unwrap();
-    }
+    std::fs::remove_dir_all(story.queue_file("owner-responses")).unwrap();
     let node = TestNode::new(1);
     story.controller.approve(&node);
     story.controller.request_certificate(&node);

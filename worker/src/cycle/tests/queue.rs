@@ -179,7 +179,7 @@ fn survey_truncates_flood_but_shows_waiting_requests() {
     assert_eq!(found.problems.len(), 258);
     assert!(found.problems[256].starts_with("344 "), "{}", found.problems[256]);
     assert!(found.problems[257].starts_with("44 "), "{}", found.problems[257]);
-    // `admit` surveys only one code, so other requests cannot crowd it out.
+    // `approve` surveys only one code, so other requests cannot crowd it out.
     let code = forged.public_key_fingerprint.verification_code();
     let of_code = |code: &VerificationCode| survey_by_code(code, &config, &home, ledger.records(), NOW).requests.len();
     assert_eq!(of_code(&node.fingerprint.verification_code()), 1);

@@ -19,7 +19,7 @@ const VERBS: [&[&str]; 24] = [
     &["status", "--json"],
     &["once"],
     &["pending"],
-    &["admit", "1a2b-3c4d-5e6f", "--fingerprint", "00"],
+    &["approve", "1a2b-3c4d-5e6f", "--fingerprint", "00"],
     &["confirm-removals"],
     &["confirm-removals", "--all"],
     &["resume", "--all"],

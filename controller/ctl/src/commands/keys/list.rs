@@ -82,16 +82,9 @@ fn format_notes(groups: &[StateGroup<'_>], nodes: &[NodeStates], out: Output) ->
         let names: Vec<_> = group.nodes.iter().map(|node| node.hostname.as_str()).collect();
         notes.push(format!("On {}{also}, {}", first.hostname, group.line.describe_difference(names.join(","))));
     }
-    let names = |is_meant: fn(&&NodeStates) -> bool| {
-        abbreviated_list(nodes.iter().filter(is_meant).map(|node| &node.hostname), out.wide)
-    };
-    notes.extend(names(|node| node.has_old_agent).map(|names| {
-        format!(
-            "The keys on {names} are unknown: an agent of version 0.3 reports none. Upgrade lucia-node-agent there."
-        )
-    }));
+    let unreported = nodes.iter().filter(|node| node.reported_at.is_none()).map(|node| &node.hostname);
     notes.extend(
-        names(|node| !node.has_old_agent && node.reported_at.is_none())
+        abbreviated_list(unreported, out.wide)
             .map(|names| format!("The keys on {names} are unknown: no report has arrived yet.")),
     );
     for node in nodes {

@@ -12,7 +12,8 @@ use lucia_proto::orders::{Body, RevokeKey, SshKeyOrder};
 use lucia_proto::owners::roster::VerifiedRoster;
 
 use super::list::{format_keys, signers_of};
-use super::revoke::{Revoker, follow};
+use super::revoke::Revoker;
+use crate::commands::jobs::watch_orders;
 use crate::orders::state_orders::{self, KnownOrder};
 use crate::output::{TerminalError, print_note, write_stdout};
 use crate::problem::Failure;
@@ -49,7 +50,7 @@ pub(super) async fn review_keys(session: &Session) -> Result<(), Failure> {
     {
         print_note(&format!("\n{reason} Answer no to leave it as it is."));
         match revoker.sign(&revocation, &nodes, &[]).await {
-            Ok(drafts) => result = result.and(follow(session, &fleet, &drafts, false).await),
+            Ok(drafts) => result = result.and(watch_orders(session, &drafts, false).await),
             Err(failure) if matches!(failure.downcast_ref(), Some(TerminalError::NotConfirmed)) => {}
             Err(failure) => return Err(failure),
         }

@@ -200,8 +200,17 @@ fn approval_needs_full_fingerprint_and_confirmation() {
     let seen = || (200, onboarding_json(true, &[machine_json("Discovered", "")]));
     let approve = |fingerprint: &str, more: &[&str], answers: Vec<(u16, String)>| {
         let fake = FakeController::new(answers);
-        let args =
-            ["approve", "1A2B-3C4D-5E6F", "--fingerprint", fingerprint, "--hostname", "web-1", "--disk", "wwn-0x5"];
+        let args = [
+            "machines",
+            "approve",
+            "1A2B-3C4D-5E6F",
+            "--fingerprint",
+            fingerprint,
+            "--hostname",
+            "web-1",
+            "--disk",
+            "wwn-0x5",
+        ];
         let output = fake.run(&[&args, more].concat());
         (output.status.code(), output_text(&output), fake.requests())
     };
@@ -216,13 +225,11 @@ fn approval_needs_full_fingerprint_and_confirmation() {
     assert_eq!((code, requests.len()), (Some(64), 1), "{text}");
     assert!(text.contains("--yes"), "{text}");
 
-    for confirmed in [&["--yes"][..], &["--erase", "ERASE"]] {
-        let typed = FINGERPRINT.to_uppercase();
-        let (code, text, requests) = approve(&typed, confirmed, vec![seen(), (200, onboarding_json(true, &[]))]);
-        assert_eq!(code, Some(0), "{text}");
-        let form = r#"{"hostname":"web-1","diskId":"wwn-0x5","confirmation":"ERASE"}"#;
-        assert_eq!(requests[1], format!("POST /api/host/devices/{ID}/approve-install {form}"));
-    }
+    let typed = FINGERPRINT.to_uppercase();
+    let (code, text, requests) = approve(&typed, &["--yes"], vec![seen(), (200, onboarding_json(true, &[]))]);
+    assert_eq!(code, Some(0), "{text}");
+    let form = r#"{"hostname":"web-1","diskId":"wwn-0x5","confirmation":"ERASE"}"#;
+    assert_eq!(requests[1], format!("POST /api/host/devices/{ID}/approve-install {form}"));
 }
 
 #[test]
@@ -231,6 +238,7 @@ fn replacement_approval_names_old_node_and_worker_command() {
     let line = NODE.replace("1a2b3c4d5e6f0", OLD.get(..13).unwrap()).replace("1a2b-3c4d-5e6f", "0a0a-0a0a-0a0a");
     let line = line.replace("0a0a0a0a0a0a00000000000000000000", OLD);
     let base = [
+        "machines",
         "approve",
         "1a2b-3c4d-5e6f",
         "--fingerprint",
@@ -290,7 +298,7 @@ fn replacement_approval_names_old_node_and_worker_command() {
 #[test]
 fn running_machine_is_approved_without_a_disk() {
     let runs = || (200, onboarding_json(true, &[machine_json("Discovered", r#","running":true"#)]));
-    let base = ["approve", "1a2b-3c4d-5e6f", "--fingerprint", FINGERPRINT, "--hostname", "web-1", "--yes"];
+    let base = ["machines", "approve", "1a2b-3c4d-5e6f", "--fingerprint", FINGERPRINT, "--hostname", "web-1", "--yes"];
     let fake = FakeController::new(vec![runs(), (200, onboarding_json(true, &[]))]);
     let output = fake.run(&base);
     assert_eq!(output.status.code(), Some(0), "{}", output_text(&output));
@@ -314,33 +322,33 @@ fn each_command_sends_the_expected_requests() {
     let done = || (200, onboarding_json(true, &[]));
     for (args, answers, requests) in [
         (
-            vec!["window", "open", "--minutes", "30"],
+            vec!["machines", "open", "--minutes", "30"],
             vec![done()],
             vec![r#"POST /api/host/onboarding/window {"minutes":30}"#.to_owned()],
         ),
-        (vec!["window", "close"], vec![done()], vec!["DELETE /api/host/onboarding/window".to_owned()]),
+        (vec!["machines", "close"], vec![done()], vec!["DELETE /api/host/onboarding/window".to_owned()]),
         (
-            vec!["reject", "1a2b3c4d5e6f"],
+            vec!["machines", "reject", "1a2b3c4d5e6f"],
             vec![list(), done()],
             vec![String::new(), format!("POST /api/host/devices/{ID}/reject")],
         ),
         (
-            vec!["dismiss", "1a2b-3c4d-5e6f"],
+            vec!["machines", "dismiss", "1a2b-3c4d-5e6f"],
             vec![list(), done()],
             vec![String::new(), format!("POST /api/host/devices/{ID}/dismiss")],
         ),
         (
-            vec!["restore", "1a2b-3c4d-5e6f"],
+            vec!["machines", "restore", "1a2b-3c4d-5e6f"],
             vec![list(), done()],
             vec![String::new(), format!("POST /api/host/devices/{ID}/restore")],
         ),
         (
-            vec!["remove", "web-1", "--yes"],
+            vec!["nodes", "remove", "web-1", "--yes"],
             vec![(200, nodes_json(NODE)), done()],
             vec!["GET /api/host/nodes".to_owned(), format!("DELETE /api/host/nodes/{ID}")],
         ),
         (
-            vec!["remove", "1A2B-3C4D-5E6F", "--yes"],
+            vec!["nodes", "remove", "1A2B-3C4D-5E6F", "--yes"],
             vec![(200, nodes_json(NODE)), done()],
             vec![String::new(), format!("DELETE /api/host/nodes/{ID}")],
         ),
@@ -365,7 +373,7 @@ fn programs_get_json_and_exit_codes() {
         |n| format!(r#"{{"sequence":{n},"at":"2026-11-29T20:00:00Z","kind":"AdmissionOpened","actor":"operator:0"}}"#);
     let events = format!(r#"{{"events":[{},{}],"lastSequence":2}}"#, event(1), event(2));
     json::from_str::<EventsView>(&events, 1 << 20, 24).unwrap();
-    let output = FakeController::new(vec![(200, events)]).run(&["events", "--json"]);
+    let output = FakeController::new(vec![(200, events)]).run(&["nodes", "events", "--json"]);
     assert_eq!(String::from_utf8(output.stdout).unwrap(), format!("{}\n{}\n", event(1), event(2)));
 
     let refusal = r#"{"error":{"code":"hostname_in_use","message":"taken","type":"invalid_request_error"}}"#;
@@ -373,11 +381,16 @@ fn programs_get_json_and_exit_codes() {
     let output = luciactl().arg("--socket").arg(nowhere).arg("nodes").output().unwrap();
     assert_eq!(output.status.code(), Some(69), "{}", output_text(&output));
     for (args, answers, code, says) in [
-        (vec!["window", "open"], vec![(409, refusal.to_owned())], 77, "hostname_in_use"),
+        (vec!["machines", "open"], vec![(409, refusal.to_owned())], 77, "hostname_in_use"),
         (vec!["nodes", "--json"], vec![(200, "[]".to_owned())], 1, r#""answer_invalid""#),
-        (vec!["reject", "ffff-ffff-ffff", "--json"], vec![(200, onboarding_json(true, &[]))], 66, r#""not_found""#),
         (
-            vec!["node", "web-9"],
+            vec!["machines", "reject", "ffff-ffff-ffff", "--json"],
+            vec![(200, onboarding_json(true, &[]))],
+            66,
+            r#""not_found""#,
+        ),
+        (
+            vec!["nodes", "show", "web-9"],
             vec![
                 (200, nodes_json(NODE)),
                 (200, onboarding_json(true, &[])),
@@ -386,9 +399,9 @@ fn programs_get_json_and_exit_codes() {
             66,
             "web-9",
         ),
-        (vec!["remove", "web-1"], vec![(200, nodes_json(NODE))], 64, "--yes"),
-        (vec!["window", "open", "--minutes", "61"], vec![], 64, "60"),
-        (vec!["approve", "1a2b-3c4d-5e6f"], vec![], 64, "--hostname"),
+        (vec!["nodes", "remove", "web-1"], vec![(200, nodes_json(NODE))], 64, "--yes"),
+        (vec!["machines", "open", "--minutes", "61"], vec![], 64, "60"),
+        (vec!["machines", "approve", "1a2b-3c4d-5e6f"], vec![], 64, "--hostname"),
         (vec!["dance"], vec![], 64, "dance"),
         (vec!["--help"], vec![], 0, "69"),
     ] {
@@ -411,7 +424,7 @@ fn node_shows_directory_and_gpus_when_present() {
             "taskId":"00000000-0000-4000-8000-000000000000"{more},"samples":[{{"at":"2026-11-29T19:59:50Z",
             "memoryTotalBytes":2048,"memoryAvailableBytes":1024{sample}}}]}}"#
         );
-        output_text(&FakeController::new(vec![(200, plain.clone()), (200, text)]).run(&["node", "web-1"]))
+        output_text(&FakeController::new(vec![(200, plain.clone()), (200, text)]).run(&["nodes", "show", "web-1"]))
     };
     let gpu = r#","gpus":[{"vendor":"nvidia","model":"RTX 4000","memoryBytes":8589934592,"computeCapability":"8.9",
         "uuid":"GPU-1"},{"vendor":"nvidia","model":"GB10","memoryBytes":0,"computeCapability":"12.1","uuid":"GPU-2"}],
@@ -536,7 +549,7 @@ fn errors_are_json_with_json_flag() {
         (answered(200, none, &["--json", "nodes"]), "answer_invalid", 1, true),
         (nobody(&["--json", "nodes"]), "unreachable", 69, true),
         (nobody(&["--json", "nodes", "--nothing"]), "usage", 64, false),
-        (nobody(&["--json", "reject", "not-a-code"]), "usage", 64, false),
+        (nobody(&["--json", "machines", "reject", "not-a-code"]), "usage", 64, false),
     ];
     for (output, code, exit, has_hint) in cases {
         let text = String::from_utf8(output.stderr.clone()).unwrap();

@@ -29,7 +29,7 @@ fn frozen_node_json() -> String {
 
 #[test]
 fn clone_decision_needs_confirmation_and_a_frozen_node() {
-    let keep = ["clone", "keep", "web-1", "--start", NEW];
+    let keep = ["nodes", "clone", "keep", "web-1", "--start", NEW];
     let list = || (200, nodes_json(NODE));
     let other = OLD.replace('a', "c");
     for (args, answers, code, last_request, says) in [
@@ -41,7 +41,7 @@ fn clone_decision_needs_confirmation_and_a_frozen_node() {
             "web-1",
         ),
         (
-            vec!["clone", "split", "web-1", "--yes"],
+            vec!["nodes", "clone", "split", "web-1", "--yes"],
             vec![list(), (200, frozen_node_json()), (200, onboarding_json(false, &[]))],
             0,
             format!("POST /api/host/nodes/{ID}/clone/split"),
@@ -49,7 +49,7 @@ fn clone_decision_needs_confirmation_and_a_frozen_node() {
         ),
         (keep.to_vec(), vec![list(), (200, frozen_node_json())], 64, format!("GET /api/host/nodes/{ID}"), "--yes"),
         (
-            vec!["clone", "split", "web-1"],
+            vec!["nodes", "clone", "split", "web-1"],
             vec![list(), (200, frozen_node_json())],
             64,
             format!("GET /api/host/nodes/{ID}"),
@@ -63,13 +63,13 @@ fn clone_decision_needs_confirmation_and_a_frozen_node() {
             r#""not_frozen""#,
         ),
         (
-            vec!["clone", "keep", "web-1", "--start", &other, "--yes", "--json"],
+            vec!["nodes", "clone", "keep", "web-1", "--start", &other, "--yes", "--json"],
             vec![list(), (200, frozen_node_json())],
             66,
             format!("GET /api/host/nodes/{ID}"),
             r#""not_found""#,
         ),
-        (vec!["clone", "keep", "web-1", "--start", "x", "--yes"], vec![], 64, String::new(), "--start"),
+        (vec!["nodes", "clone", "keep", "web-1", "--start", "x", "--yes"], vec![], 64, String::new(), "--start"),
     ] {
         let fake = FakeController::new(answers);
         let output = fake.run(&args);
@@ -84,7 +84,7 @@ fn renamed_node_is_found_by_both_names() {
     let renamed = NODE.replace(r#""state""#, r#""formerHostname":"n1","renameStep":"worker","state""#);
     for name in ["web-1", "n1"] {
         let view = node_json("").replace(r#""state""#, r#""formerHostname":"n1","renameStep":"worker","state""#);
-        let output = FakeController::new(vec![(200, nodes_json(&renamed)), (200, view)]).run(&["node", name]);
+        let output = FakeController::new(vec![(200, nodes_json(&renamed)), (200, view)]).run(&["nodes", "show", name]);
         assert_eq!(output.status.code(), Some(0), "{name}: {}", output_text(&output));
         assert!(
             output_text(&output).contains("lucia-enrollment-worker rename n1 web-1"),
@@ -96,7 +96,8 @@ fn renamed_node_is_found_by_both_names() {
 
 #[test]
 fn both_instances_are_shown() {
-    let output = FakeController::new(vec![(200, nodes_json(NODE)), (200, frozen_node_json())]).run(&["node", "web-1"]);
+    let output =
+        FakeController::new(vec![(200, nodes_json(NODE)), (200, frozen_node_json())]).run(&["nodes", "show", "web-1"]);
     let shown = output_text(&output);
     let event = format!(
         r#"{{"sequence":1,"at":"2026-11-29T19:59:00Z","kind":"IdentityFrozen","actor":"controller","deviceId":"{ID}",
@@ -105,7 +106,8 @@ fn both_instances_are_shown() {
         instance_json(NEW, 2)
     );
     let events = format!(r#"{{"events":[{event}],"lastSequence":1}}"#);
-    let listing = output_text(&FakeController::new(vec![(200, events), (200, nodes_json(NODE))]).run(&["events"]));
+    let listing =
+        output_text(&FakeController::new(vec![(200, events), (200, nodes_json(NODE))]).run(&["nodes", "events"]));
     for text in [&shown, &listing] {
         for (start, last) in [(OLD, "1"), (NEW, "2")] {
             let boot = format!("0f0f0f0f-0000-4000-8000-{:0>12}", last);
@@ -128,20 +130,22 @@ fn a_rename_is_shown_with_both_names() {
     // An event from before names were recorded is shown unchanged.
     let old = event.replace(&format!(",{names}"), "").replace(":8,", ":7,");
     let events = format!(r#"{{"events":[{old},{event}],"lastSequence":8}}"#);
-    let listing =
-        output_text(&FakeController::new(vec![(200, events.clone()), (200, nodes_json(NODE))]).run(&["events"]));
+    let listing = output_text(
+        &FakeController::new(vec![(200, events.clone()), (200, nodes_json(NODE))]).run(&["nodes", "events"]),
+    );
     assert!(listing.contains("web-1  n1 -> web-1\n"), "{listing}");
     let mut shown = listing;
     // A removed node is shown by its former name.
     let removal = event.replace("Renamed", "DeviceRemoved").replace(names, r#""hostname":"old-1""#);
     let removal = (200, format!(r#"{{"events":[{removal}],"lastSequence":8}}"#));
-    let listing =
-        output_text(&FakeController::new(vec![(200, events.clone()), (200, nodes_json("")), removal]).run(&["events"]));
+    let listing = output_text(
+        &FakeController::new(vec![(200, events.clone()), (200, nodes_json("")), removal]).run(&["nodes", "events"]),
+    );
     assert!(listing.contains("  old-1  n1 -> web-1\n") && !listing.contains("1a2b-3c4d-5e6f"), "{listing}");
     // Ids are shown on request. A machine that is neither a node nor removed is shown by its code.
     let none = (200, r#"{"events":[],"lastSequence":8}"#.to_owned());
     let listing = output_text(
-        &FakeController::new(vec![(200, events), (200, nodes_json("")), none]).run(&["events", "-o", "wide"]),
+        &FakeController::new(vec![(200, events), (200, nodes_json("")), none]).run(&["nodes", "events", "-o", "wide"]),
     );
     let lines: Vec<&str> = listing.lines().collect();
     assert!(lines[1].ends_with(ID) && lines[2].contains("1a2b-3c4d-5e6f"), "{listing}");
@@ -149,7 +153,7 @@ fn a_rename_is_shown_with_both_names() {
     expect_file!["snapshots/events.txt"].assert_eq(&shown);
     let more = format!(r#","renames":[{{"at":"2026-11-29T19:00:00Z","actor":"operator:1000",{names}}}]"#);
     let shown = output_text(
-        &FakeController::new(vec![(200, nodes_json(NODE)), (200, node_json(&more))]).run(&["node", "web-1"]),
+        &FakeController::new(vec![(200, nodes_json(NODE)), (200, node_json(&more))]).run(&["nodes", "show", "web-1"]),
     );
     let is_renamed =
         |line: &str| ["2026-11-29T19:00:00Z", "n1", "web-1", "1000"].iter().all(|part| line.contains(part));
@@ -162,7 +166,7 @@ fn node_shows_since_when_its_agent_is_seen() {
         (200, nodes_json(NODE)),
         (200, node_json(&format!(r#","holder":{}"#, instance_json(NEW, 2)))),
     ]);
-    let text = output_text(&fake.run(&["node", "web-1"]));
+    let text = output_text(&fake.run(&["nodes", "show", "web-1"]));
     assert!(text.lines().any(|line| line.contains("since 2026-11-29T19:52:00Z") && line.contains(NEW)), "{text}");
 }
 
@@ -202,6 +206,6 @@ fn endless_list_of_agents_is_refused() {
     let page =
         |next: &str| (200, format!(r#"{{"serverTime":"2026-11-29T20:00:00Z","agents":[{agents}],"next":"{next}"}}"#));
     let controller = FakeController::new(["a", "b", "c", "d"].map(page).into());
-    let output = controller.run(&["nodes", "agents"]);
+    let output = controller.run(&["agents"]);
     assert!(!output.status.success() && controller.requests().len() == 3, "{}", output_text(&output));
 }

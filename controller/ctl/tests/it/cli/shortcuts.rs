@@ -26,7 +26,7 @@ fn two_nodes(name: &str) -> (u16, String) {
 fn a_prefix_selects_a_node_only_for_reading() {
     let history = |typed: &str| {
         let fake = FakeController::new(vec![two_nodes("db"), (500, String::new())]);
-        let output = fake.run(&["history", typed]);
+        let output = fake.run(&["nodes", "history", typed]);
         (output.status.code(), fake.requests().pop().unwrap())
     };
     for typed in ["1a2b3c", "1A2B-3C"] {
@@ -37,7 +37,7 @@ fn a_prefix_selects_a_node_only_for_reading() {
 
     // db01 is a name, and the start of another node's id.
     let fake = FakeController::new(vec![(200, two_nodes("db01").1.replace("1a2b3c", "db013c")), (500, String::new())]);
-    fake.run(&["history", "db01"]);
+    fake.run(&["nodes", "history", "db01"]);
     assert!(fake.requests().pop().unwrap().contains("1a2b3f"));
 
     let unknown = || vec![two_nodes("db"), (200, onboarding_json(true, &[])), events_reply(""), (500, String::new())];
@@ -45,7 +45,7 @@ fn a_prefix_selects_a_node_only_for_reading() {
     fake.run(&["why", "1a2b3c"]);
     assert_eq!(fake.requests().pop().unwrap(), format!("GET /api/host/nodes/{ID}"));
     let fake = FakeController::new(unknown());
-    assert_eq!(fake.run(&["remove", "1a2b3c", "--yes"]).status.code(), Some(66));
+    assert_eq!(fake.run(&["nodes", "remove", "1a2b3c", "--yes"]).status.code(), Some(66));
     assert!(fake.requests().iter().all(|call| call.starts_with("GET")));
 }
 
@@ -60,13 +60,13 @@ fn unknown_option_gets_no_advice_that_fails() {
 fn a_prefix_rejects_a_machine_and_never_approves_one() {
     let list = || (200, onboarding_json(true, &[machine_json("Discovered", "")]));
     let fake = FakeController::new(vec![list(), list()]);
-    assert!(fake.run(&["reject", "1a2b"]).status.success());
+    assert!(fake.run(&["machines", "reject", "1a2b"]).status.success());
     assert_eq!(fake.requests()[1], format!("POST /api/host/devices/{ID}/reject"));
-    assert_eq!(FakeController::new(vec![list()]).run(&["reject", "ffff"]).status.code(), Some(66));
+    assert_eq!(FakeController::new(vec![list()]).run(&["machines", "reject", "ffff"]).status.code(), Some(66));
     for args in [
-        &["approve", "1a2b", "--hostname", "web-1", "--fingerprint", FINGERPRINT, "--yes"][..],
-        &["admit", "1a2b", "--fingerprint", FINGERPRINT, "--yes"],
-        &["passkey", "approve", "1a2b", "--yes"],
+        &["machines", "approve", "1a2b", "--hostname", "web-1", "--fingerprint", FINGERPRINT, "--yes"][..],
+        &["machines", "sign-approval", "1a2b", "--fingerprint", FINGERPRINT, "--yes"],
+        &["account", "passkey", "approve", "1a2b", "--yes"],
     ] {
         let output = FakeController::new(vec![list()]).run(args);
         assert!(
@@ -89,7 +89,7 @@ fn not_found_and_refused_have_their_own_exit_codes() {
     ] {
         let body = format!(r#"{{"error":{{"code":"{code}","message":"no","type":"server_error"}}}}"#);
         assert_eq!(
-            FakeController::new(vec![(status, body)]).run(&["script", "list"]).status.code(),
+            FakeController::new(vec![(status, body)]).run(&["orders", "script", "list"]).status.code(),
             Some(exit),
             "{code}"
         );
@@ -146,7 +146,7 @@ fn bash_completes_node_names_where_a_node_belongs() {
         ("why w", "web-1"),
         ("exec -c id --node d", "db"),
         ("exec --label a=b --node=w", "web-1"),
-        ("keys add alice file --nodes db,w", "db,web-1"),
+        ("keys add alice file --node db,w", "db,web-1"),
         ("logs web-1 w", ""),
         ("logs --node w", "web-1"),
         ("logs --node web-1 w", ""),
@@ -155,7 +155,7 @@ fn bash_completes_node_names_where_a_node_belongs() {
         ("exec w", "web-1"),
         ("exec db w", ""),
         ("exec --all w", ""),
-        ("node w", "web-1"),
+        ("nodes show w", "web-1"),
         ("nodes sh", "show"),
         ("wh", "why"),
     ] {

@@ -94,8 +94,7 @@ fn unsupported_order_waits_without_blocking_later_ones() {
         );
         reply.order.map(|signed| signed.id())
     };
-    // An agent that predates features supports the kinds that existed then.
-    assert_eq!(next(&[]), Some(first.id));
+    assert_eq!(next(&[]), None);
     assert_eq!(next(&["remove-identity", "ssh-key"]), Some(first.id));
     assert_eq!(next(&["ssh-key"]), Some(second.id));
     assert_eq!(next(&["extensions", "later"]), None);

@@ -335,18 +335,6 @@ fn archived_job_retains_results_and_accepts_late_ones() {
     assert_eq!((story.row_count(Table::Results), story.output(ended)), (0, Err(Code::DraftNotFound)));
 }
 
-#[test]
-fn only_the_new_kinds_are_written_in_the_new_format() {
-    let story = JobFixture::new();
-    for (kind, format) in [(OrderKind::ReleaseLapse, 1), (OrderKind::Exec, 2), (OrderKind::ExecStop, 2)] {
-        let text = story.world.row(Table::Orders, story.order(kind)).unwrap();
-        assert!(
-            text.starts_with(&format!(r#"{{"schemaVersion":{format},"#)) && text.contains("sequence") == (format == 2),
-            "{text}"
-        );
-    }
-}
-
 /// Returns a restarted controller with `count` signed jobs that wait for the node, and the oldest of them.
 fn with_waiting_jobs(count: usize) -> (JobFixture, OrderId) {
     let story = JobFixture::new();

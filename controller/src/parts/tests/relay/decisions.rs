@@ -286,7 +286,16 @@ fn decision_restores_the_chosen_instances_address() {
     execute(&world, &node, sign_keep(&world, &fleet, &node, 1));
     let address = |world: &World| world.parts.node_view(node.id()).unwrap().node.address;
     assert_eq!((address(&world), last_seen(&world)), (Some(original), original_seen_at));
-    assert!(world.parts.fleet.supported_kinds(node.id()).is_none(), "only the copy's heartbeat was on record");
+    assert!(
+        world
+            .parts
+            .fleet
+            .agents_after(None, 1)
+            .agents
+            .iter()
+            .all(|agent| agent.kinds.iter().all(|kind| !kind.supported)),
+        "only the copy's heartbeat was on record"
+    );
     assert_eq!(address(&world.restart()), Some(original));
 }
 

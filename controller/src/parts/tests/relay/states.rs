@@ -13,6 +13,7 @@ use lucia_proto::orders::{OrderHead, SshKeyOrder};
 use lucia_proto::test_support::revoke_key;
 
 use super::*;
+use crate::store::drafts::OrderRow;
 use crate::store::sql::Table;
 
 fn key_order(fleet: &OrderWorld, body: SshKeyOrder) -> Draft {
@@ -155,17 +156,12 @@ fn revocation_goes_first_despite_policy_and_needs_key_to_drop() {
 }
 
 #[test]
-fn old_agent_gets_only_whole_sets_that_are_empty() {
-    let (world, fleet, node) = world_with_owners();
-    let old_agent_gets =
-        || send_heartbeat(&world, &node, &up_to_date_report(&fleet), r#","features":["ssh-key"]"#).orders;
-    issue_order(&world, &fleet, &key_order(&fleet, grant_key("alice", 1, None)));
-    assert_eq!(old_agent_gets(), None);
-    let granting = world.parts.orders.add_draft(fleet.whole_set_draft("alice", 1, &[1]), &OPERATOR);
-    assert_eq!(refusal_code(granting), Some(Code::OrderRefused));
-    let emptying = issue_order(&world, &fleet, &fleet.whole_set_draft("alice", 500_000, &[]));
-    assert_eq!(old_agent_gets().unwrap().order.unwrap().id(), emptying);
-    assert!(!world.parts.orders.states_after(None, 1).nodes[0].is_fully_reported());
+fn whole_sets_cannot_be_drafted() {
+    let (world, fleet, _) = world_with_owners();
+    for keys in [&[1][..], &[]] {
+        let added = world.parts.orders.add_draft(fleet.whole_set_draft("alice", 1, keys), &OPERATOR);
+        assert_eq!(refusal_code(added), Some(Code::OrderRefused));
+    }
 }
 
 #[test]
@@ -183,7 +179,11 @@ fn lost_record_does_not_revive_an_old_revocation() {
 #[test]
 fn key_that_an_undelivered_set_omits_is_marked() {
     let (world, fleet, node) = world_with_owners();
-    issue_order(&world, &fleet, &fleet.whole_set_draft("alice", 500_000, &[]));
+    let set = fleet.whole_set_draft("alice", 500_000, &[]);
+    let mut row = OrderRow::new(set.clone(), "alice".parse().unwrap(), world.now());
+    (row.signatures, row.signed_at) = (vec![fleet.alice.sign(&set)], Some(world.now()));
+    world.parts.database.commit(vec![row.put(&OrderId::from_head_json(&set.head_json)).unwrap()]).unwrap();
+    let world = world.restart();
     let [mut old, new] = [1, 2].map(|key| installed(&fleet, &key_order(&fleet, grant_key("alice", key, None))));
     old.origin.as_mut().unwrap().signed_at = UnixTime::EPOCH;
     report_states(&world, &node, &fleet, &[old, new]);

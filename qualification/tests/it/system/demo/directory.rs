@@ -17,7 +17,7 @@ const SSSD_CONF: &str = "/etc/sssd/sssd.conf";
 
 /// Returns the controller's latest directory report.
 fn report(demo: &Demo) -> Option<DirectoryReport> {
-    let shown = demo.command("luciactl", &["--json", "node", "demo-1"]);
+    let shown = demo.command("luciactl", &["--json", "nodes", "show", "demo-1"]);
     serde_json::from_slice::<NodeView>(&shown.stdout).ok()?.directory
 }
 
@@ -172,7 +172,8 @@ pub(crate) fn check_join_and_leave_without_trace(demo: &Demo) {
         let after = |label| shown.split(label).nth(1).unwrap();
         let code = after("code:").split_whitespace().next().unwrap();
         let hex: String = after("Fingerprint:").chars().filter(char::is_ascii_hexdigit).take(64).collect();
-        let approved = demo.command("alice", &["approve", code, "--fingerprint", &hex, "--hostname", name, "--yes"]);
+        let approved =
+            demo.command("alice", &["machines", "approve", code, "--fingerprint", &hex, "--hostname", name, "--yes"]);
         assert!(approved.status.success(), "{approved:?}");
         sh(&format!("{join} 120 && id alice"));
         if name == "again-2" {

@@ -140,8 +140,8 @@ fn check_timeline(demo: &Demo) {
 fn check_suggested_commands(demo: &Demo) {
     for (name, arguments, want) in [
         ("luciactl", &["nodes"][..], "demo-1"),
-        ("luciactl", &["node", "demo-1"], "demo-1"),
-        ("luciactl", &["events"], "demo-1"),
+        ("luciactl", &["nodes", "show", "demo-1"], "demo-1"),
+        ("luciactl", &["nodes", "events"], "demo-1"),
         ("luciactl", &["status"], ""),
         ("alice", &["orders"], "ssh-key"),
         ("alice", &["why", "demo-1"], ""),

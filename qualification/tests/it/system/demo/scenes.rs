@@ -1,4 +1,4 @@
-//! The demo's scenes, and the README's commands in the baseline's spellings, on one fleet.
+//! The demo's scenes, and the README's commands, on one fleet.
 
 use lucia_proto::test_support::soak::rounds;
 use lucia_qualification::demo::scenes::{SCENES, Stage};
@@ -13,33 +13,13 @@ use lucia_qualification::workspace;
 use crate::common::{Scratch, built_program};
 use crate::fleet::{eventually, ok, sh};
 
-/// Where the README of 0.3.0 differs: the words of today, and those of then.
-const OLD_SPELLINGS: [(&str, &str); 3] = [
-    ("luciactl machines approve", "luciactl onboarding --approve"),
-    ("luciactl exec web-1", "luciactl exec --node web-1"),
-    ("luciactl nodes label", "luciactl label"),
-];
-
-fn old_spelling(line: &str) -> String {
-    OLD_SPELLINGS.iter().fold(line.to_owned(), |line, (current, old)| line.replace(current, old))
-}
-
-/// Types the block below "Run something", each line in both spellings.
+/// Types the block below "Run something".
 fn type_second_block(fleet: &Quickstart) {
     let readme = std::fs::read_to_string(workspace().join("README.md")).unwrap();
-    assert!(OLD_SPELLINGS.iter().all(|(current, _)| readme.contains(current)));
-    let mut lines: Vec<_> = readme
-        .split("```")
-        .nth(3)
-        .unwrap()
-        .lines()
-        .skip(1)
-        .flat_map(|line| [old_spelling(line), line.to_owned()])
-        .collect();
-    lines.dedup();
-    assert!(lines.len() >= 6, "{lines:?}");
+    let lines: Vec<_> = readme.split("```").nth(3).unwrap().lines().skip(1).collect();
+    assert!(lines.len() >= 4, "{lines:?}");
     for line in lines {
-        let mut terminal = ok(fleet.as_owner(&line));
+        let mut terminal = ok(fleet.as_owner(line));
         if line.contains("--follow") {
             ok(terminal.read_until("listening"));
             ok(terminal.interrupt());
@@ -54,7 +34,7 @@ fn type_second_block(fleet: &Quickstart) {
 /// The scene `failover` needs two servers and changes the site permanently: `guide_for_a_standby_works_as_written` plays it.
 /// So does `restore`, which `guides_for_losses_and_thefts_work_as_written` plays.
 #[test]
-fn scenes_play_on_a_fleet_made_with_old_spellings() {
+fn scenes_play_on_the_fleet_of_the_readme() {
     let helper = built_program("lucia-qualification");
     let programs = helper.parent().unwrap();
     assert_eq!(SCENES.iter().filter(|scene| matches!(scene.stage, Stage::Directory)).count(), 1);
@@ -65,8 +45,7 @@ fn scenes_play_on_a_fleet_made_with_old_spellings() {
         for server in fleet.servers.values() {
             sh(server, &format!("echo {} >/etc/lucia-test-heartbeat", rounds(2, 30)));
         }
-        let lines = ok(first_block("README.md")).into_iter().map(|(who, line)| (who, old_spelling(&line)));
-        ok(fleet.type_lines(lines.collect(), Some(&screen)));
+        ok(fleet.type_lines(ok(first_block("README.md")), Some(&screen)));
         for scene in SCENES {
             let Stage::Quickstart(play) = scene.stage else { continue };
             if ["failover", "restore"].contains(&scene.name) {

@@ -26,7 +26,7 @@ poll() { call "/$(jq -r .id "$1.json")" -H "Authorization: Bearer ${2:-$(printf 
 #[test]
 fn machines_make_first_contact_as_the_guide_says() {
     after_the_readme("guide-first-contact", Suite::Trixie, 1, |lab, fleet| {
-        owner(fleet).run("luciactl machines window close");
+        owner(fleet).run("luciactl machines close");
         follow_chapters(
             lab,
             fleet,
@@ -78,7 +78,7 @@ fn approve_by_console(lab: &Lab, fleet: &mut Quickstart) {
     ok(terminal.answer(&forged));
     let line = format!("2026-12-29T09:00:00Z {CA_LINE}{ca}");
     finish(terminal, &[("(Enter to skip): ", &line), ("no to stop: ", "yes")]);
-    alice.run("luciactl machines window close");
+    alice.run("luciactl machines close");
     eventually(&fleet.site, "luciactl nodes | grep 'edge-1.*Online'");
     eventually(
         &machine,

@@ -14,7 +14,7 @@ const REFUSED: i32 = 31;
 #[test]
 fn servers_join_with_tokens_as_the_guide_says() {
     after_the_readme("guide-join-tokens", Suite::Trixie, 1, |lab, fleet| {
-        owner(fleet).run("luciactl machines window close");
+        owner(fleet).run("luciactl machines close");
         follow_chapters(
             lab,
             fleet,

@@ -211,10 +211,10 @@ fn upgrade_and_go_back(_: &Lab, fleet: &mut Quickstart) {
     let version = "dpkg-query -Wf '${Version}' lucia-controller";
     let before = sh(&fleet.site, version);
     add_newer_repository(&fleet.site);
-    block("install.md#upgrade").run(site);
+    block("upgrade.md#upgrade-the-packages").run(site);
     assert_eq!(sh(&fleet.site, version), "999.0.0");
     site.run("sh /srv/lucia/add-repository");
-    block("install.md#go-back-to-an-older-version").with("VERSION", &before).run(site);
+    block("upgrade.md#go-back-to-an-older-version").with("VERSION", &before).run(site);
     assert_eq!(sh(&fleet.site, version), before);
 }
 

@@ -85,7 +85,7 @@ fn survive_a_restore_until_removed(fleet: &Quickstart) {
         sh(&fleet.site, &format!("{stop}; cd /var/lib/lucia && {line} && systemctl start {services}"));
     };
     while_stopped("cp -a controller older");
-    alice.run("luciactl machines window open");
+    alice.run("luciactl machines open");
     sh(server, &format!("touch /etc/tpm; lucia-node-agent discover --tpm && grep -q credential {KEY}"));
     let sealed = sh(server, &format!("cat {KEY}"));
     let mut join = root(server).start("lucia-node-agent join --name web-2");

@@ -112,7 +112,7 @@ fn rekey_removes_the_old_nodes_keys(fleet: &Quickstart) {
     let server = &fleet.servers["web-1"];
     sh(server, "systemctl stop lucia-node-agent && lucia-node-agent rekey --yes");
     assert!(!logs_in(fleet, "next", WEB_1));
-    run_as(fleet, "alice", 0, "machines window open");
+    run_as(fleet, "alice", 0, "machines open");
     let mut join = ok(Terminal::open(server, "root", "lucia-node-agent join"));
     let fingerprint = ok(join.read_fingerprint("Fingerprint:"));
     let code = [&fingerprint[..4], &fingerprint[4..8], &fingerprint[8..12]].join("-");

@@ -65,7 +65,8 @@ pub(crate) fn restart_fast(fleet: &Quickstart) {
 fn hundred_kills(fleet: &mut Quickstart) {
     restart_fast(fleet);
     // The output has one object per node, so it is not a single JSON value.
-    let _ = luciactl(fleet, "label", &[&fleet.servers.keys().cloned().collect::<Vec<_>>().join(","), "role=victim"]);
+    let _ =
+        luciactl(fleet, "nodes label", &[&fleet.servers.keys().cloned().collect::<Vec<_>>().join(","), "role=victim"]);
     let (mut killed, mut ends) = (Vec::new(), BTreeMap::new());
     let is_enough = |killed: &[&str]| {
         killed.len() >= rounds(10, 100) && [AGENT, JOB, CONTROLLER].iter().all(|process| killed.contains(process))

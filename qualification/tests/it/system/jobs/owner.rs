@@ -54,7 +54,7 @@ pub(crate) fn exec(fleet: &Quickstart, options: &str, script: &str) -> String {
 
 /// Waits for an order's result on every node.
 pub(crate) fn results(fleet: &Quickstart, code: &str) -> Vec<Value> {
-    luciactl(fleet, "result --wait", &[code]).unwrap()["nodes"].as_array().unwrap().clone()
+    luciactl(fleet, "orders result --wait", &[code]).unwrap()["nodes"].as_array().unwrap().clone()
 }
 
 /// The end of a result with its exit code or signal: `done 0`, `killed 9`, `lost`.

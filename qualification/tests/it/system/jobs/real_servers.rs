@@ -30,7 +30,7 @@ fn run_printed_fix(node: &Node, message: &str, lead: &str) {
 /// The agent takes only one request for a check in ten minutes.
 fn check_updates(fleet: &Quickstart, server: &Node) {
     sh(server, "systemctl restart lucia-node-agent");
-    soon(&fleet.site, "! luciactl --json node web-1 | grep checkedAt && luciactl services web-1");
+    soon(&fleet.site, "! luciactl --json nodes show web-1 | grep checkedAt && luciactl services web-1");
     luciactl(fleet, "updates check --node web-1", &[]).unwrap();
 }
 
@@ -60,7 +60,7 @@ fn noise_on_standard_error_is_not_parsed(fleet: &Quickstart, server: &Node) {
     check_updates(fleet, server);
     let no_lines = fleet.site.exec(&["luciactl", "logs", "web-1", "dbus", "--until", "2020-01-01"]).unwrap();
     sh(server, "rm /etc/ld.so.preload");
-    let node: serde_json::Value = serde_json::from_str(&sh(&fleet.site, "luciactl --json node web-1")).unwrap();
+    let node: serde_json::Value = serde_json::from_str(&sh(&fleet.site, "luciactl --json nodes show web-1")).unwrap();
     assert_eq!((node["updates"]["state"].as_str(), no_lines.status.code()), (Some("Idle"), Some(0)), "{no_lines:?}");
 }
 
@@ -128,9 +128,12 @@ fn every_full_disk_is_a_finding(fleet: &Quickstart, server: &Node) {
 fn disk_below_a_private_directory_is_listed(fleet: &Quickstart, server: &Node) {
     mount_disk(server, "/var/lib/pg/wal");
     sh(server, "chown daemon /var/lib/pg; chmod 700 /var/lib/pg; systemctl restart lucia-node-agent");
-    soon(&fleet.site, "luciactl node web-1 | grep /var/lib/pg/wal && luciactl why web-1 | grep /var/lib/pg/wal");
+    soon(&fleet.site, "luciactl nodes show web-1 | grep /var/lib/pg/wal && luciactl why web-1 | grep /var/lib/pg/wal");
     sh(server, "mkdir /mnt/wal; mount --bind /var/lib/pg/wal /mnt/wal; systemctl restart lucia-node-agent");
-    soon(&fleet.site, "luciactl node web-1 | grep '/mnt/wal.*free' && ! luciactl why web-1 | grep /var/lib/pg/wal");
+    soon(
+        &fleet.site,
+        "luciactl nodes show web-1 | grep '/mnt/wal.*free' && ! luciactl why web-1 | grep /var/lib/pg/wal",
+    );
     sh(server, "mount -t tmpfs cover /mnt; systemctl restart lucia-node-agent");
     soon(&fleet.site, "luciactl why web-1 | grep '/mnt/wal cannot be measured'");
     sh(server, "umount /mnt && umount /mnt/wal /var/lib/pg/wal");

@@ -86,12 +86,13 @@ fn check_mishaps(fleet: &mut Quickstart) {
     }
     // The agent holds back its report of the start, in case the script is short.
     let running = wait_every(Duration::from_millis(250), Duration::from_secs(30), || {
-        Some(luciactl(fleet, "result", &[&code]).unwrap()["nodes"][0].take()).filter(|node| node["status"] == "running")
+        Some(luciactl(fleet, "orders result", &[&code]).unwrap()["nodes"][0].take())
+            .filter(|node| node["status"] == "running")
     });
     let running = running.unwrap();
     assert_eq!(running["output"], "begun\n", "{running}");
     assert_exit(1, server, "INVOCATION_ID=1 lucia-node-agent job $(basename /var/lib/lucia/agent/jobs/*.json .json)");
-    luciactl(fleet, "stop --yes", &[&code]).unwrap();
+    luciactl(fleet, "orders stop --yes", &[&code]).unwrap();
     assert_ends(fleet, &code, "stopped 15", "begun\n");
 
     for (mishap, end, part) in [

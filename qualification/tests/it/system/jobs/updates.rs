@@ -30,8 +30,9 @@ pub(crate) fn publish_packages(server: &Node, script: &str) {
 /// Waits until `web-1` reports such a summary.
 #[track_caller]
 fn wait_for_summary(fleet: &Quickstart, wanted: impl Fn(&Value) -> bool) -> Value {
-    let read =
-        || serde_json::from_str::<Value>(&sh(&fleet.site, "luciactl --json node web-1")).unwrap()["updates"].take();
+    let read = || {
+        serde_json::from_str::<Value>(&sh(&fleet.site, "luciactl --json nodes show web-1")).unwrap()["updates"].take()
+    };
     let found = wait_every(Duration::from_millis(250), Duration::from_secs(45), || Some(read()).filter(&wanted));
     assert!(found.is_some(), "{}", read());
     found.unwrap()

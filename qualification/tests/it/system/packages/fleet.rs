@@ -102,20 +102,20 @@ impl Fleet {
         let hosts = format!("echo {} controller.example.org >>/etc/hosts", network.plug(1).address);
         sh(&site, &format!("{hosts}; sh /srv/lucia/add-repository; apt-get install -y {SITE_UNITS} luciactl"));
         sh(&server, &format!("{hosts}; sh /srv/lucia/add-repository; apt-get install -y {AGENT}; useradd -m admin"));
-        let printed = sh(&site, &format!("{SETUP}; luciactl machines window open --minutes 30"));
+        let printed = sh(&site, &format!("{SETUP}; luciactl machines open --minutes 30"));
         let join = printed.lines().find(|line| line.contains("lucia-node-agent join")).unwrap();
         let join = format!("{join} --ssh-account admin --timeout 120");
 
         let joining =
             server.command(&["sh", "-c", &join]).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
         let listed = |name: &str| {
-            let machines = stdout_of(&site, &["luciactl", "onboarding", "--json"]);
+            let machines = stdout_of(&site, &["luciactl", "machines", "--json"]);
             Some(machines.split_once(&format!("\"{name}\""))?.1.split('"').nth(1)?.to_owned())
         };
         let (code, hex) = eventually(&site, || listed("verificationCode").zip(listed("fingerprint")));
         sh(&site, &format!("luciactl machines approve {code} --fingerprint {hex} --hostname web-1 --yes"));
         eventually(&site, || stdout_of(&site, &["lucia-enrollment-worker", "pending"]).contains(&code).then_some(()));
-        sh(&site, &format!("lucia-enrollment-worker admit {code} --fingerprint {hex}"));
+        sh(&site, &format!("lucia-enrollment-worker approve {code} --fingerprint {hex}"));
         let joined = joining.wait_with_output().unwrap();
         assert!(joined.status.success(), "{joined:?}\n{}", log(&server));
         Self { site, server, server_spec, join, _network: network }

@@ -1,0 +1,94 @@
+//! The guide to upgrades, followed from the previous release. `make check-release` runs it, and names the two repositories.
+
+use std::path::PathBuf;
+
+use lucia_qualification::backup::set_up_backups;
+use lucia_qualification::demo::timeline::Actor;
+use lucia_qualification::node::Node;
+use lucia_qualification::packages::{REPOSITORY, Suite};
+use lucia_qualification::quickstart::{Lab, Quickstart, first_block};
+
+use super::reader::{block, owner, root};
+use super::site_life::on_host;
+use crate::common::{Scratch, built_program};
+use crate::fleet::{eventually, make_owner_keys_cheap_to_unlock, ok, sh};
+
+/// A release's copy of the script would otherwise use its public address.
+const ADD_REPOSITORY: &str = "add-repository file:/srv/lucia";
+
+fn start_fleet(lab: &Lab) -> Quickstart {
+    let mut fleet = ok(Quickstart::boot(lab, Suite::Trixie, 2));
+    for server in fleet.servers.values() {
+        sh(server, "useradd -m admin");
+    }
+    let adapt = |(who, line): (Actor, String)| {
+        (who, line.replace("add-repository", ADD_REPOSITORY).replace(" join ", " join --ssh-account admin "))
+    };
+    ok(fleet.type_lines(ok(first_block("README.md")).into_iter().map(adapt).collect(), None));
+    make_owner_keys_cheap_to_unlock(&fleet);
+    fleet
+}
+
+fn add_key(fleet: &Quickstart, name: &str) {
+    let add = format!("luciactl keys add admin {name}.pub --name {name} --all --yes");
+    owner(fleet).run(&format!("ssh-keygen -q -N '' -t ed25519 -f {name}; {add}"));
+}
+
+fn assert_keys_installed(fleet: &Quickstart, count: u8) {
+    for server in fleet.servers.values() {
+        eventually(server, &format!("test $(grep -c ssh-ed25519 /etc/ssh/lucia-authorized-keys/admin) = {count}"));
+    }
+}
+
+fn upgrade_with_apt(machine: &Node) {
+    sh(machine, &format!("sh {REPOSITORY}/{ADD_REPOSITORY}"));
+    block("upgrade.md#upgrade-the-packages").run(root(machine));
+}
+
+fn installed_version(machine: &Node, package: &str) -> String {
+    sh(machine, &format!("dpkg-query --show --showformat '${{Version}}' {package}"))
+}
+
+/// Each server has run a script since the call, so its state is not one that the site remembers.
+fn assert_managed(fleet: &Quickstart, agent_version: &str) {
+    let shown = owner(fleet).run("luciactl exec --all --yes -c 'echo runs $(lucia-node-agent --version)'");
+    assert_eq!(shown.matches(&format!("runs lucia-node-agent {agent_version}")).count(), 2, "{shown}");
+    assert_eq!(sh(&fleet.site, "luciactl nodes").matches("Online").count(), 2);
+}
+
+#[test]
+fn previous_release_upgrades_as_the_guide_says() {
+    let [previous, present] =
+        ["PREVIOUS_PACKAGES", "PRESENT_PACKAGES"].map(|name| PathBuf::from(std::env::var_os(name).unwrap()));
+    let scratch = Scratch::new("guide-upgrade");
+    let repository = scratch.0.join("repository");
+    let publish = |from| on_host(r#"mkdir -p "$1"; rm -f "$1"/*; cp "$2"/* "$1""#, &[&repository, from]);
+    publish(&previous);
+    let lab = ok(Lab::new(&built_program("lucia-qualification"), &scratch.0, &repository));
+    let fleet = start_fleet(&lab);
+    add_key(&fleet, "visitor");
+    ok(set_up_backups(&fleet.site, "backup.md#set-up-backups"));
+    let old = installed_version(&fleet.site, "lucia-controller");
+
+    publish(&present);
+    upgrade_with_apt(&fleet.site);
+    upgrade_with_apt(&fleet.laptop);
+    let new = installed_version(&fleet.site, "lucia-controller");
+    assert_ne!(new, old, "the release needs a higher version than the previous one");
+    assert_managed(&fleet, &old);
+    add_key(&fleet, "laptop");
+    assert_keys_installed(&fleet, 2);
+
+    let by_apt = &fleet.servers["web-2"];
+    upgrade_with_apt(by_apt);
+    let update = block("agent-updates.md#update-the-fleet/2").with("target/packages", REPOSITORY);
+    let shown = update.with("--all", "web-1").run(owner(&fleet));
+    assert!(shown.contains("confirmed"), "{shown}");
+    eventually(by_apt, &format!("lucia-node-agent status | grep 'replaced {old}, and was confirmed'"));
+    assert_managed(&fleet, &new);
+
+    owner(&fleet).run("luciactl keys remove admin visitor");
+    assert_keys_installed(&fleet, 1);
+    sh(&fleet.site, "lucia-enrollment-worker doctor");
+    owner(&fleet).run("luciactl audit verify");
+}
