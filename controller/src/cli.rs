@@ -284,6 +284,7 @@ fn run_doctor(config: &Config, accepts_database: bool, discarded_row: Option<&st
         print_line(&format!("discarded {}; a copy is in {}", escape(row), copy.display()));
     }
     let Report { findings, mut hints } = diagnose_state(config, fleet)?;
+    hints.extend(EndpointCertificate::check(&config.state_dir).err().map(|error| error_chain(&*error)));
     if let Some(Err(error)) = config.page_tls.clone().map(|files| PageCertificate::new(files).reload(clock::now())) {
         hints.push(format!("browsers may not be able to open the page: {}", error_chain(&*error)));
     }

@@ -43,6 +43,9 @@ const MODE: u32 = 0o600;
 /// A key in PEM actually takes 241 characters.
 const KEY_PEM_MAX: u64 = 1024;
 
+const KEY_DIR: &str = "tls";
+const KEY_FILE: &str = "endpoint.key";
+const NO_KEY_DIR: &str = "cannot use the directory of the controller's TLS key";
 const UNREADABLE: &str = "cannot read the controller's TLS key or certificate";
 const UNWRITABLE: &str = "cannot write the controller's TLS key or certificate";
 const NOT_OURS: &str = "the controller's TLS certificate does not match its key";
@@ -83,8 +86,7 @@ impl EndpointCertificate {
     /// An unusable key prevents the start, since a new one would be a different endpoint. An unusable certificate does
     /// not, because the worker signs another.
     pub fn open(state_dir: &Path, names: EndpointNames) -> Result<Self, Failure> {
-        let dir = PrivateDir::create(&state_dir.join("tls"), DirRules::private())
-            .or_failed("cannot use the directory of the controller's TLS key")?;
+        let dir = PrivateDir::create(&state_dir.join(KEY_DIR), DirRules::private()).or_failed(NO_KEY_DIR)?;
         let key = load_or_create_key(&dir)?;
         let pkcs8 = key.to_pem().or_failed(NO_TLS)?;
         let der = pem::decode_one(&pkcs8, "PRIVATE KEY", usize::MAX).or_failed(NO_TLS)?;
@@ -105,6 +107,12 @@ impl EndpointCertificate {
             tracing::warn!("ignoring the TLS certificate file: {}", error_chain(&*error));
         }
         Ok(endpoint)
+    }
+
+    /// Fails where [`Self::open`] would, and changes nothing.
+    pub(crate) fn check(state_dir: &Path) -> Result<(), Failure> {
+        let dir = PrivateDir::preview_create(&state_dir.join(KEY_DIR), DirRules::private()).or_failed(NO_KEY_DIR)?;
+        dir.map_or(Ok(()), |dir| read_key(&dir).map(drop))
     }
 
     /// Ends the served chain with `root`, which is where `luciactl login` and `lucia-node-agent join` get it from.
@@ -270,20 +278,27 @@ impl ResolvesServerCert for CertificateResolver {
     }
 }
 
-fn load_or_create_key(dir: &PrivateDir) -> Result<PrivateKey, Failure> {
-    let file = parse_file_name("endpoint.key")?;
+fn read_key(dir: &PrivateDir) -> Result<Option<PrivateKey>, Failure> {
+    let file = parse_file_name(KEY_FILE)?;
     let hint = format!(
         "{} is not a private key; move it away, and a new one will be created",
         dir.entry_path(&file).display()
     );
-    if let FileContents::Found(bytes) = dir.read(&file, KEY_PEM_MAX, FileRules::private()).or_failed(UNREADABLE)? {
-        let text = zeroize::Zeroizing::new(bytes);
-        let text = std::str::from_utf8(&text).or_failed(hint.clone())?;
-        return PrivateKey::from_pem(text).or_failed(hint);
+    let Some(bytes) = dir.read(&file, KEY_PEM_MAX, FileRules::private()).or_failed(UNREADABLE)?.into_bytes() else {
+        return Ok(None);
+    };
+    let text = zeroize::Zeroizing::new(bytes);
+    let text = std::str::from_utf8(&text).or_failed(hint.clone())?;
+    PrivateKey::from_pem(text).map(Some).or_failed(hint)
+}
+
+fn load_or_create_key(dir: &PrivateDir) -> Result<PrivateKey, Failure> {
+    if let Some(key) = read_key(dir)? {
+        return Ok(key);
     }
     let key = random::key()?;
-    let text = key.to_pem().or_failed(hint)?;
-    dir.create_new(&file, text.as_bytes(), MODE).or_failed(UNWRITABLE)?;
+    let text = key.to_pem().or_failed(NO_TLS)?;
+    dir.create_new(&parse_file_name(KEY_FILE)?, text.as_bytes(), MODE).or_failed(UNWRITABLE)?;
     Ok(key)
 }
 

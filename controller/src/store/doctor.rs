@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use lucia_daemon::failure::{Failure, OrFailed as _};
-use lucia_durable::{AppendFile, DirRules, MarkerState, PrivateDir, ReadError, RuleBreach};
+use lucia_durable::{AppendFile, MarkerState, PrivateDir, ReadError, RuleBreach};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::journal::Journal;
@@ -13,11 +13,14 @@ use super::audit_log::{ANCHOR, AuditLogError, AuditPosition};
 use super::damaged_rows::find_damaged_rows;
 use super::document::StoreError;
 use super::export::{ExportError, ExportFile, ExportedJournal, STATE, check_dir_is_unused, read_marker};
+use super::import::check_old_dirs;
 use super::journal_rows::{HEAD, load_journal};
 use super::last_seen::LastSeen;
 use super::layout::{Layout, parse_file_name};
 use super::lease::{LeaseKind, StoredLease};
-use super::open::{StartPlan, connect_sqlite, open_postgres_exclusively, open_sqlite, plan_start, sqlite_path};
+use super::open::{
+    StartPlan, connect_sqlite, fill_database, open_postgres_exclusively, open_sqlite, plan_start, sqlite_path,
+};
 use super::site::SiteState;
 use super::sql::{Connection, ROW_BYTES_MAX, Table, Write};
 use crate::config::Config;
@@ -80,16 +83,23 @@ pub fn diagnose_state(config: &Config, fleet: Digest) -> Result<Report, Failure>
         Err(_) if config.store.url.is_some() && !config.state_dir.join("onboarding").exists() => None,
         dir => Some(dir.or_failed(NO_DIRECTORY)?),
     };
+    let has_shared_dirs = dir.is_some();
     // The export first, or it could be newer than our view of the database.
     let exported = dir.as_ref().and_then(|dir| examine_export(config, dir, &mut report));
     let has_marker = dir.is_some_and(|dir| matches!(read_marker(&dir), Ok(MarkerState::Present)));
     if let Err(error) = examine_database(config, fleet, exported.as_ref(), has_marker, &mut report) {
         report.hints.push(error_chain(&error));
     }
-    if config.store.url.is_some()
-        && let Ok(dir) = PrivateDir::open(&config.state_dir.join("store"), DirRules::private())
-    {
-        report.hints.extend(LastSeen::read(&dir).err().map(|error| error_chain(&*error)));
+    let store = Layout::check_store_dir(config).and_then(|dir| match dir {
+        Some(dir) if config.store.url.is_some() => LastSeen::read(&dir).map(drop),
+        _ => Ok(()),
+    });
+    let shared = if has_shared_dirs { Layout::check(config) } else { Ok(()) };
+    for hint in [store, shared].into_iter().filter_map(Result::err).map(|error| error_chain(&*error)) {
+        // Opening the database may have reported the same directory.
+        if !report.hints.contains(&hint) {
+            report.hints.push(hint);
+        }
     }
     Ok(report)
 }
@@ -151,8 +161,17 @@ fn examine_database(
     let state = connection.as_mut().map(|connection| SiteState::read(connection, fleet)).transpose()?.flatten();
     if config.store.url.is_some() {
         SiteState::check_in_use(state)?;
-    } else if plan_start(config, state, exported, has_marker)? == StartPlan::Import {
-        report.findings.push(format!("{name}  not created yet: the next start imports the files of version 0.3"));
+    } else {
+        match plan_start(config, state, exported, has_marker)? {
+            StartPlan::Import => {
+                let finding = format!("{name}  not created yet: the next start imports the files of version 0.3");
+                report.findings.push(finding);
+                let fill = |trial: &mut Connection| fill_database(trial, config, exported, fleet, UnixTime::EPOCH);
+                Connection::temporary()?.transact(|trial| Ok(fill(trial)?))?;
+            }
+            StartPlan::FinishImport => check_old_dirs(&config.state_dir)?,
+            StartPlan::Create | StartPlan::Open => {}
+        }
     }
     let Some(mut connection) = connection.filter(|_| state.is_some()) else { return Ok(()) };
     if let Some(damage) = connection.find_corruption()? {

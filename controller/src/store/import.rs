@@ -187,10 +187,20 @@ fn blame_file(state_dir: &Path, fault: StoreError) -> Failure {
     }
 }
 
+/// In the order in which they can be deleted.
+fn old_dir_paths() -> impl Iterator<Item = &'static str> {
+    OTHER_DIRS.into_iter().chain(TABLES.map(|(path, _)| path))
+}
+
+/// Opens the directories that [`delete_imported_files`] opens.
+pub(super) fn check_old_dirs(state_dir: &Path) -> Result<(), Failure> {
+    old_dir_paths().try_for_each(|path| OldDir::open(state_dir, path).map(drop))
+}
+
 /// Deletes the imported files. The top directories stay, empty, because their parent is root's.
 pub(super) fn delete_imported_files(state_dir: &Path, export: &ExportFile) -> Result<(), Failure> {
     const UNDELETABLE: &str = "cannot delete the files that were imported into the database";
-    for path in OTHER_DIRS.into_iter().chain(TABLES.map(|(path, _)| path)) {
+    for path in old_dir_paths() {
         let Some(OldDir { dir, mut names }) = OldDir::open(state_dir, path)? else { continue };
         names.retain(|name| !dir.entry_path(name).is_dir());
         dir.remove_pending_files(RESULTS_MAX).or_failed(UNDELETABLE)?;

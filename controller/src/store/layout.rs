@@ -17,7 +17,7 @@
 //! away, or replace with a link, what the worker and its unit rely on. Where they are missing (a container, a test)
 //! they are created here.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_durable::{DirError, DirRules, FileName, Owner, PrivateDir, RuleBreach};
@@ -59,37 +59,52 @@ pub(crate) struct ResponseDir {
 impl Layout {
     /// Creates the controller's missing directories and opens all of them.
     pub(crate) fn open(config: &Config) -> Result<Self, Failure> {
-        let group = configured_group_id(config)?;
+        let ([onboarding, requests, removals, owner_requests], [responses, owner_responses]) =
+            Self::visit_dirs(config, PrivateDir::create)?;
+        Ok(Self { onboarding, queues: QueueDirs { requests, removals, responses, owner_requests, owner_responses } })
+    }
+
+    /// Fails where [`Self::open`] would, and changes nothing.
+    pub(crate) fn check(config: &Config) -> Result<(), Failure> {
+        Self::visit_dirs(config, PrivateDir::preview_create).map(drop)
+    }
+
+    /// Passes each directory that the controller may have to create to `create`, parents first.
+    fn visit_dirs<T>(
+        config: &Config,
+        create: fn(&Path, DirRules) -> Result<T, DirError>,
+    ) -> Result<([T; 4], [ResponseDir; 2]), Failure> {
+        let (group, worker) = (configured_group_id(config)?, worker_file_owner(config)?);
         let shared = DirRules { mode: SHARED, owner: Owner::Us, group };
-        let roots = DirRules { owner: Owner::Uid(0), ..shared };
-        let state = open_root_or_own_dir(PrivateDir::open(&config.state_dir, roots), || {
-            PrivateDir::create(&config.state_dir, shared)
-        })?;
-        let at = parse_file_name("nodes")?;
-        let nodes = open_root_or_own_dir(state.subdir(&at, roots), || state.create_subdir(&at, shared))?;
-        let worker = worker_file_owner(config)?;
-        let rules = DirRules { mode: SHARED, owner: worker, group };
-        let responses = ResponseDir { path: nodes.path().join("enrollment-responses"), rules };
-        let owner_responses = ResponseDir { path: nodes.path().join("owner-responses"), rules };
-        if worker == Owner::Us {
-            for dir in [&responses, &owner_responses] {
-                PrivateDir::create(&dir.path, dir.rules).or_failed(UNUSABLE)?;
+        let (state, nodes) = (&config.state_dir, config.state_dir.join("nodes"));
+        let create_own = |path: &Path| create(path, shared).or_failed(UNUSABLE);
+        for parent in [state, &nodes] {
+            if !is_root_owned(parent, shared)? {
+                create_own(parent)?;
             }
         }
-        let onboarding = create_subdir(&state, "onboarding", shared)?;
-        let queues = QueueDirs {
-            requests: create_subdir(&nodes, "enrollment-requests", shared)?,
-            removals: create_subdir(&nodes, "removals", shared)?,
-            responses,
-            owner_requests: create_subdir(&nodes, "owner-requests", shared)?,
-            owner_responses,
-        };
-        Ok(Self { onboarding, queues })
+        let responses = ["enrollment-responses", "owner-responses"]
+            .map(|name| ResponseDir { path: nodes.join(name), rules: DirRules { owner: worker, ..shared } });
+        if worker == Owner::Us {
+            responses.iter().try_for_each(|dir| create_own(&dir.path).map(drop))?;
+        }
+        let own = [
+            create_own(&state.join("onboarding"))?,
+            create_own(&nodes.join("enrollment-requests"))?,
+            create_own(&nodes.join("removals"))?,
+            create_own(&nodes.join("owner-requests"))?,
+        ];
+        Ok((own, responses))
     }
 
     /// Opens or creates the directory `store`.
     pub(crate) fn open_store_dir(config: &Config) -> Result<PrivateDir, Failure> {
         PrivateDir::create(&config.state_dir.join("store"), DirRules::private()).or_failed(UNUSABLE)
+    }
+
+    /// Fails where [`Self::open_store_dir`] would, and changes nothing. Returns the directory if it exists.
+    pub(crate) fn check_store_dir(config: &Config) -> Result<Option<PrivateDir>, Failure> {
+        PrivateDir::preview_create(&config.state_dir.join("store"), DirRules::private()).or_failed(UNUSABLE)
     }
 
     /// Opens only the journal's directory, without changing it, for `doctor`.
@@ -99,22 +114,14 @@ impl Layout {
     }
 }
 
-/// Opens a parent directory that belongs to root or to us.
-fn open_root_or_own_dir(
-    root_owned: Result<PrivateDir, DirError>,
-    open_own: impl FnOnce() -> Result<PrivateDir, DirError>,
-) -> Result<PrivateDir, Failure> {
-    match root_owned {
-        Err(DirError::Missing { .. } | DirError::Refused { breach: RuleBreach::Owner { .. }, .. }) => open_own(),
+/// Returns whether a parent directory belongs to root instead of us, and checks it if so.
+fn is_root_owned(path: &Path, rules: DirRules) -> Result<bool, Failure> {
+    match PrivateDir::open(path, DirRules { owner: Owner::Uid(0), ..rules }) {
+        Err(DirError::Missing { .. } | DirError::Refused { breach: RuleBreach::Owner { .. }, .. }) => Ok(false),
         // For root the two cases are the same.
-        _ if Uid::effective().is_root() => open_own(),
-        other => other,
+        _ if Uid::effective().is_root() => Ok(false),
+        opened => opened.map(|_| true).or_failed(UNUSABLE),
     }
-    .or_failed(UNUSABLE)
-}
-
-fn create_subdir(dir: &PrivateDir, name: &str, rules: DirRules) -> Result<PrivateDir, Failure> {
-    dir.create_subdir(&parse_file_name(name)?, rules).or_failed(UNUSABLE)
 }
 
 pub(crate) fn parse_file_name(text: &str) -> Result<FileName, Failure> {

@@ -11,6 +11,7 @@ use lucia_durable::LeaseError;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::time::{Clock as _, UnixTime};
 use lucia_proto::files::journal::Journal;
+use nix::unistd::{AccessFlags, access};
 
 use super::database::Database;
 use super::document::StoreError;
@@ -36,8 +37,15 @@ pub(crate) fn sqlite_path(config: &Config) -> PathBuf {
 pub(crate) fn connect_sqlite(config: &Config) -> Result<Option<Connection>, Failure> {
     let path = sqlite_path(config);
     let exists = path.try_exists().or_failed(format!("cannot access {}; run this as root", path.display()))?;
+    if !exists {
+        return Ok(None);
+    }
     // The directory's owner and mode protect the file.
-    exists.then(|| Layout::open_store_dir(config).and_then(|_| Connection::sqlite(&path))).transpose()
+    Layout::open_store_dir(config)?;
+    // SQLite would open it for reading, and fail only at the first commit.
+    let hint = "give it to the controller's user with mode 0600, on a disk that can be written";
+    access(&path, AccessFlags::W_OK).or_failed(format!("cannot write to {}; {hint}", path.display()))?;
+    Connection::sqlite(&path).map(Some)
 }
 
 pub(crate) fn connect_or_create_sqlite(config: &Config) -> Result<Connection, Failure> {
@@ -147,18 +155,30 @@ fn create_database(
     fleet: Digest,
     now: UnixTime,
 ) -> Result<(), Failure> {
-    let empty = Journal::empty();
     let created = connect_or_create_sqlite(config)?.transact(|connection| {
-        connection.create_or_empty_tables()?;
-        connection.write(journal_writes(&empty, old.map_or(&empty, |old| &old.journal))?)?;
-        connection.write(vec![old.map_or(SiteState::InUse, |_| SiteState::Imported).put(fleet)?])?;
-        if old.is_some() {
-            tracing::info!("importing the files of version 0.3 into a database; a large site takes some minutes");
-            import_files(connection, &config.state_dir, now).or_failed("cannot import the files of version 0.3")?;
-        }
+        fill_database(connection, config, old, fleet, now)?;
         Ok(lucia_durable::crash_point!("controller/database-filled", &config.state_dir)?)
     });
     Ok(created?)
+}
+
+/// Gives a new database its first rows. `doctor` does this with a temporary one.
+pub(super) fn fill_database(
+    connection: &mut Connection,
+    config: &Config,
+    old: Option<&ExportedJournal>,
+    fleet: Digest,
+    now: UnixTime,
+) -> Result<(), Failure> {
+    let empty = Journal::empty();
+    connection.create_or_empty_tables()?;
+    connection.write(journal_writes(&empty, old.map_or(&empty, |old| &old.journal))?)?;
+    connection.write(vec![old.map_or(SiteState::InUse, |_| SiteState::Imported).put(fleet)?])?;
+    if old.is_some() {
+        tracing::info!("importing the files of version 0.3 into a database; a large site takes some minutes");
+        import_files(connection, &config.state_dir, now).or_failed("cannot import the files of version 0.3")?;
+    }
+    Ok(())
 }
 
 /// Takes the controllers' lease in PostgreSQL, unless one of them is running. After a crash, that takes 10 s.

@@ -14,7 +14,7 @@ use nix::dir::Dir;
 use nix::errno::Errno;
 use nix::fcntl::{AT_FDCWD, AtFlags, OFlag, openat};
 use nix::sys::stat::{FileStat, Mode, fchmod, fstatat, mkdirat};
-use nix::unistd::{Gid, fchown};
+use nix::unistd::{AccessFlags, Gid, access, fchown};
 
 use crate::crash_point::{Crashed, StepError, run_step};
 use crate::rules::PERMISSIONS;
@@ -112,11 +112,19 @@ impl PrivateDir {
     /// # Errors
     /// As [`PrivateDir::open`], and [`DirError::Failed`] if it cannot be created.
     pub fn create(path: &Path, rules: DirRules) -> Result<Self, DirError> {
-        Self::create_at(AT_FDCWD, path, path, rules, || {
-            let parent =
-                path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or_else(|| Path::new("."));
-            File::open(parent)?.sync_all()
-        })
+        Self::create_at(AT_FDCWD, path, path, rules, || File::open(parent_dir(path))?.sync_all())
+    }
+
+    /// Fails where [`PrivateDir::create`] would, and changes nothing. Returns the directory if it exists.
+    ///
+    /// # Errors
+    /// As [`PrivateDir::create`], but a missing parent counts as one that will be created first.
+    pub fn preview_create(path: &Path, rules: DirRules) -> Result<Option<Self>, DirError> {
+        let may_create = || matches!(access(parent_dir(path), AccessFlags::W_OK), Ok(()) | Err(Errno::ENOENT));
+        match Self::open_at(AT_FDCWD, path, path, |metadata| rules.check_before_chmod(metadata)) {
+            Err(DirError::Missing { .. }) if may_create() => Ok(None),
+            opened => opened.map(Some),
+        }
     }
 
     /// Opens a directory inside this one; see [`PrivateDir::open`].
@@ -310,6 +318,10 @@ impl PrivateDir {
         rules.check_exact(&metadata).map_err(|breach| DirError::Refused { path: path.to_owned(), breach })?;
         Ok(dir)
     }
+}
+
+fn parent_dir(path: &Path) -> &Path {
+    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or_else(|| Path::new("."))
 }
 
 fn io_error(operation: &'static str, path: &Path, source: impl Into<io::Error>) -> DirError {

@@ -8,7 +8,7 @@ use nix::sys::stat::SFlag;
 /// Permission bits, with setuid, setgid and sticky.
 pub(crate) const PERMISSIONS: u32 = 0o7777;
 
-/// Makes new entries inherit the directory's group.
+/// Makes new entries inherit the directory's group. It grants no access, and `mkdir` and `tar` pass it on to new directories.
 const SETGID: u32 = 0o2000;
 
 /// Who must own a directory or file.
@@ -26,6 +26,7 @@ pub enum Owner {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DirRules {
     /// The most permissive mode allowed, such as 0o700 or 0o2750. Directories that we create get exactly this mode.
+    /// The setgid bit is always allowed.
     pub mode: u32,
     /// The required owner.
     pub owner: Owner,
@@ -144,24 +145,26 @@ impl DirRules {
     pub(crate) fn check(&self, metadata: &Metadata) -> Result<(), RuleBreach> {
         check_file_type("directory", SFlag::S_IFDIR, metadata.mode())?;
         self.owner.check_uid(metadata.uid())?;
-        check_mode_at_most(self.mode, metadata.mode())?;
+        check_mode_at_most(self.mode, metadata.mode() & !SETGID).map_err(|_| self.mode_breach(metadata))?;
         match self.group {
             Some(want) if metadata.gid() != want => Err(RuleBreach::Group { want, got: metadata.gid() }),
             _ => Ok(()),
         }
     }
 
-    /// Like [`DirRules::check`], for a directory that `create` is about to adjust: ignores the group and allows the
-    /// setgid bit, which a new directory inherits from its parent and which grants no access.
+    /// Like [`DirRules::check`], for a directory that `create` is about to give its group.
     pub(crate) fn check_before_chmod(&self, metadata: &Metadata) -> Result<(), RuleBreach> {
-        Self { mode: self.mode | SETGID, group: None, ..*self }.check(metadata)
+        Self { group: None, ..*self }.check(metadata)
     }
 
     /// Checks for an exact match, not merely a mode that is at least as strict.
     pub(crate) fn check_exact(&self, metadata: &Metadata) -> Result<(), RuleBreach> {
         self.check(metadata)?;
-        let got = metadata.mode() & PERMISSIONS;
-        if got == self.mode { Ok(()) } else { Err(RuleBreach::Mode { want: self.mode, got }) }
+        if metadata.mode() & PERMISSIONS == self.mode { Ok(()) } else { Err(self.mode_breach(metadata)) }
+    }
+
+    fn mode_breach(&self, metadata: &Metadata) -> RuleBreach {
+        RuleBreach::Mode { want: self.mode, got: metadata.mode() & PERMISSIONS }
     }
 }
 

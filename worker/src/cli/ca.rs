@@ -156,7 +156,7 @@ fn delete_controller_key(config: &Config) -> Result<(), Exit> {
     if let Some(queue) = open("nodes/enrollment-requests", 0o2750)? {
         remove_files(&queue, vec![endpoint_file_name(None)])?;
     }
-    if let Some(tls) = open("tls", 0o2700)? {
+    if let Some(tls) = open("tls", 0o700)? {
         // By name, because a thief can add more files than a listing returns.
         remove_files(&tls, ["endpoint.key", "endpoint.pem"].map(known_file_name).into())?;
     }

@@ -1,7 +1,6 @@
 //! The directories of this file are the ones that systemd-tmpfiles creates.
 
 use std::collections::BTreeSet;
-use std::path::Path;
 
 use super::*;
 use crate::parts::tests::bench::World;

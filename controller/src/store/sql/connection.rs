@@ -144,6 +144,11 @@ impl Connection {
         Ok(Self(Box::new(Sqlite::in_memory()?)))
     }
 
+    /// Like [`Self::in_memory`], for more rows than memory may hold.
+    pub(crate) fn temporary() -> Result<Self, Failure> {
+        Ok(Self(Box::new(Sqlite::temporary()?)))
+    }
+
     pub(crate) fn postgres(url: &PostgresUrl, settings: &StoreSettings) -> Result<Self, Failure> {
         Ok(Self(Box::new(Postgres::new(url, settings)?)))
     }

@@ -51,6 +51,11 @@ impl Sqlite {
         Ok(Self { connection: rusqlite::Connection::open_in_memory()?, path: "the copy in memory".to_owned() })
     }
 
+    /// For an empty path, SQLite uses a private file that has no name.
+    pub(super) fn temporary() -> Result<Self, Failure> {
+        Ok(Self { connection: rusqlite::Connection::open("")?, path: "the temporary database".to_owned() })
+    }
+
     fn query(&self, Statement { sql, parameters }: &Statement) -> rusqlite::Result<SqlRows> {
         let mut statement = self.connection.prepare_cached(sql)?;
         let columns = statement.column_count();
