@@ -35,6 +35,7 @@ mod second;
 mod sessions;
 mod stack;
 mod stolen;
+mod stored;
 #[path = "../tidy/mod.rs"]
 mod tidy;
 mod years;

@@ -10,6 +10,8 @@ use zeroize::Zeroizing;
 
 /// Maximum size of the worker's files, other than receipts and the ledger.
 pub(crate) const SMALL_FILE_MAX: u64 = 64 * 1024;
+/// The newest format of the worker's JSON files.
+pub(crate) const OWN_FORMAT: FormatVersion = FormatVersion::in_schema_version_field(1);
 /// Far more files than the worker's directory or its `ca` ever has.
 pub(crate) const OWN_FILES_MAX: usize = 1024;
 
@@ -66,18 +68,13 @@ pub(crate) fn endpoint_file_name(controller: Option<&Hostname>) -> FileName {
 pub(crate) fn read_text(dir: &PrivateDir, name: &str) -> Result<Zeroizing<String>, FileError> {
     let name = known_file_name(name);
     let path = dir.entry_path(&name);
-    let read = dir.read(&name, SMALL_FILE_MAX, FileRules::private()).map_err(FileError::Read)?;
+    let read = dir.read_versioned(&name, SMALL_FILE_MAX, FileRules::private(), OWN_FORMAT).map_err(FileError::Read)?;
     let Some(bytes) = read.into_bytes().map(Zeroizing::new) else { return Err(FileError::Missing { path }) };
     str::from_utf8(&bytes).map(|text| Zeroizing::new(text.to_owned())).map_err(|_| FileError::NotText { path })
 }
 
 /// Reads one of the worker's JSON files, if it exists. A newer format is refused.
 pub(crate) fn read_own_json(dir: &PrivateDir, name: &FileName, max_bytes: usize) -> Result<Option<Vec<u8>>, ReadError> {
-    dir.read_versioned(
-        name,
-        u64::try_from(max_bytes).unwrap_or(u64::MAX),
-        FileRules::private(),
-        FormatVersion::in_schema_version_field(1),
-    )
-    .map(FileContents::into_bytes)
+    dir.read_versioned(name, u64::try_from(max_bytes).unwrap_or(u64::MAX), FileRules::private(), OWN_FORMAT)
+        .map(FileContents::into_bytes)
 }

@@ -4,6 +4,8 @@
 //! and counted in `ledger.head` before any answer that depends on it leaves, so a torn last line beyond that count is
 //! meaningless. The next transaction drops it and records that in a new line; any other damage stops the worker.
 //!
+//! Each line declares its own format, since the hashes keep old lines from being rewritten; see `FORMAT`.
+//!
 //! Two processes write it: `run`, and `admit` or another command. A [`Transaction`] holds the file's lock, first reads
 //! what the other process appended, and appends all its lines with one sync. Lines are atomic individually, not as a
 //! group: a crash may leave only the first few, so every prefix must be a valid state.
@@ -21,7 +23,7 @@ mod records;
 #[cfg(test)]
 mod tests;
 
-use lucia_durable::{AppendError, AppendFile, AppendLock, PrivateDir};
+use lucia_durable::{AppendError, AppendFile, AppendLock, FormatVersion, PrivateDir};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::time::UnixTime;
 use tracing::warn;
@@ -43,6 +45,8 @@ use anchor::Anchor;
 use entry::Line;
 
 pub(crate) const NAME: &str = "ledger.jsonl";
+/// A line without a number has the first format. One with a later kind or member must begin with a higher number.
+pub(crate) const FORMAT: FormatVersion = FormatVersion::in_schema_version_field(1);
 /// Longest line.
 const LINE_MAX: usize = 4096;
 /// Bytes read at a time.
@@ -166,8 +170,10 @@ impl Ledger {
             let bytes = file.read_lines_from(self.offset, CHUNK).map_err(LedgerError::File)?;
             for text in bytes.split_inclusive(|byte| *byte == b'\n') {
                 let number = self.records.line_count() + 1;
-                let line =
-                    Line::parse(text, LINE_MAX).map_err(|source| LedgerError::Line { path: path(), number, source })?;
+                let line = Line::parse(text, LINE_MAX).map_err(|source| match FORMAT.check(&path(), text) {
+                    Err(newer) => LedgerError::Newer { number, source: newer },
+                    Ok(()) => LedgerError::Line { path: path(), number, source },
+                })?;
                 line.into_checked_entry(number, self.head)
                     .and_then(|(at, entry)| self.records.apply(at, &entry))
                     .map_err(|what| LedgerError::Chain { path: path(), number, what })?;

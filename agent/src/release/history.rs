@@ -4,6 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use lucia_daemon::failure::{Failure, OrFailed as _};
+use lucia_durable::FormatVersion;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::text::format_duration;
 use lucia_proto::base::time::UnixTime;
@@ -120,6 +121,7 @@ impl History {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Self::default()),
             read => read.or_failed(format!("cannot read {}", path.display()))?,
         };
+        FormatVersion::in_schema_version_field(1).check(&path, &bytes)?;
         serde_json::from_slice(&bytes).or_failed(format!(
             "{} is damaged; delete it, and the release that runs now counts as confirmed",
             path.display()

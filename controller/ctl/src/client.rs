@@ -12,6 +12,7 @@ use http::{HeaderMap, Request, StatusCode, header};
 use hyper::body::Bytes;
 use lucia_daemon::http::{Connection, HttpError, Stream};
 use lucia_people::agents::{AgentLine, AgentsView};
+use lucia_people::audit::{AuditView, NewerLine};
 use lucia_people::calls::PeopleCall;
 use lucia_people::display;
 use lucia_people::history::HistoryView;
@@ -321,6 +322,14 @@ impl Client {
         last: &dyn Display,
     ) -> Result<T, CallError> {
         self.send_with_rate_limit_retry(Call::new(call, path_id, &format!("?after={last}"))?).await?.parse_json()
+    }
+
+    /// Fetches the audit log's entries after `last`, or the first of them that this version cannot read.
+    pub(crate) async fn fetch_audit_page(&self, last: &dyn Display) -> Result<Result<AuditView, NewerLine>, CallError> {
+        let call = Call::new(PeopleCall::Audit, &"", &format!("?after={last}"))?;
+        let reply = self.send_with_rate_limit_retry(call).await?;
+        let find_newer_line = || AuditView::find_newer_line(&reply.parse_json().ok()?);
+        reply.parse_json().map(Ok).or_else(|error| find_newer_line().map(Err).ok_or(error))
     }
 
     pub(crate) async fn fetch_nodes(&self) -> Result<NodesView, CallError> {

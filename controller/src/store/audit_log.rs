@@ -4,10 +4,9 @@
 //! report its size. A start verifies the lines since the last anchor, and `audit verify` all of them.
 
 use lucia_daemon::failure::{Failure, OrFailed as _};
-use lucia_people::audit::{AuditEntry, AuditError, append_entry, verify_next_line};
+use lucia_people::audit::{AuditEntry, AuditError, NewerLine, append_entry, verify_next_line};
 use lucia_proto::base::digest::Digest;
-use lucia_proto::base::json;
-use lucia_proto::base::limits::{AUDIT_LINE_MAX, JSON_DEPTH_MAX};
+use lucia_proto::base::limits::AUDIT_LINE_MAX;
 use lucia_proto::files::audit_chain::AuditChain;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
@@ -32,6 +31,18 @@ pub enum AuditLogError {
          backup, or run `lucia-controller doctor --discard audit`, which saves the log as evidence and begins a new one"
     )]
     Damaged(#[source] AuditError),
+    /// A later version wrote a line.
+    #[error("{0}: reinstall the newer version")]
+    Newer(NewerLine),
+}
+
+impl From<AuditError> for AuditLogError {
+    fn from(error: AuditError) -> Self {
+        match error {
+            AuditError::Newer(line) => Self::Newer(line),
+            damage => Self::Damaged(damage),
+        }
+    }
 }
 
 impl From<Failure> for AuditLogError {
@@ -76,7 +87,7 @@ impl AuditPosition {
     fn verify_rest(mut self, connection: &mut Connection) -> Result<Self, AuditLogError> {
         connection.scan(Table::Audit, ("", &line_id(self.chain.entries)), AUDIT_LINE_MAX, |rows| {
             rows.iter().try_for_each(|(id, line)| {
-                verify_next_line(&mut self.chain, line).map_err(AuditLogError::Damaged)?;
+                verify_next_line(&mut self.chain, line)?;
                 self.bytes = self.bytes.saturating_add(line.len() as u64);
                 let (number, found) = (self.chain.entries, id.parse().unwrap_or_default());
                 let is_in_place = *id == line_id(number);
@@ -96,9 +107,10 @@ impl AuditPosition {
         let Some(anchor) = ANCHOR.read(connection)? else { return Self::default().verify_rest(connection) };
         let number = anchor.chain.entries;
         let line = connection.get(Table::Audit, &line_id(number), AUDIT_LINE_MAX)?;
-        if line.map(|line| Digest::of(&line)) != Some(anchor.chain.head) {
+        let Some(line) = line.filter(|line| Digest::of(line) == anchor.chain.head) else {
             return Err(AuditLogError::Damaged(AuditError::Chain { number }));
-        }
+        };
+        AuditEntry::parse(number, &line)?;
         anchor.verify_rest(connection)
     }
 
@@ -114,9 +126,6 @@ impl AuditPosition {
 pub(super) fn read_entries(connection: &mut Connection, after: u64, last: u64) -> Result<Vec<AuditEntry>, Failure> {
     let count = usize::try_from(last.saturating_sub(after)).unwrap_or(0);
     let rows = connection.read_range(Table::Audit, (&line_id(after), &line_id(last)), count, AUDIT_LINE_MAX)?;
-    let parse = |(id, line): &(String, Vec<u8>)| {
-        let number = id.parse().unwrap_or_default();
-        json::from_slice(line, AUDIT_LINE_MAX, JSON_DEPTH_MAX).map_err(|source| AuditError::Line { number, source })
-    };
+    let parse = |(id, line): &(String, Vec<u8>)| AuditEntry::parse(id.parse().unwrap_or_default(), line);
     rows.iter().map(parse).collect::<Result<_, _>>().or_failed("cannot read an audit entry")
 }

@@ -167,7 +167,7 @@ fn examine_database(
                 let finding = format!("{name}  not created yet: the next start imports the files of version 0.3");
                 report.findings.push(finding);
                 let fill = |trial: &mut Connection| fill_database(trial, config, exported, fleet, UnixTime::EPOCH);
-                Connection::temporary()?.transact(|trial| Ok(fill(trial)?))?;
+                Connection::temporary()?.transact(fill).map_err(Failure::from)?;
             }
             StartPlan::FinishImport => check_old_dirs(&config.state_dir)?,
             StartPlan::Create | StartPlan::Open => {}

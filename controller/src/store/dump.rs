@@ -39,8 +39,7 @@ const FIRST_LINE: &[u8] = b"lucia-store 1\n";
 const LINE_MAX: u64 = 4096;
 /// Bytes of rows that one statement of an import writes.
 const BATCH_BYTES: usize = 4 << 20;
-const UNRESTORABLE: &str =
-    "the database is damaged, so a backup of it could not be restored; run: lucia-controller doctor";
+const UNRESTORABLE: &str = "a backup of this database could not be restored; run: lucia-controller doctor";
 /// We write no longer id.
 const ID_BYTES_MAX: usize = 256;
 /// Bytes of rows that an export copies into memory to check them. The largest fleet has less.

@@ -2,7 +2,7 @@
 //! that it survives what the database loses.
 
 use lucia_daemon::failure::{Failure, OrFailed as _};
-use lucia_durable::{FileRules, PrivateDir};
+use lucia_durable::{FileRules, FormatVersion, PrivateDir};
 use lucia_proto::base::json;
 use lucia_proto::base::limits::JSON_DEPTH_MAX;
 use serde::{Deserialize, Serialize};
@@ -11,6 +11,7 @@ use super::layout::parse_file_name;
 use super::lease::LeaseMark;
 use super::members::NoticedGap;
 
+const FORMAT: FormatVersion = FormatVersion::in_schema_version_field(1);
 const FILE: &str = "last-seen.json";
 const FILE_MAX: usize = 4096;
 
@@ -32,6 +33,7 @@ impl LastSeen {
             dir.entry_path(&file).display()
         );
         let bytes = dir.read(&file, FILE_MAX as u64, FileRules::private()).or_failed(unreadable.clone())?.into_bytes();
+        bytes.iter().try_for_each(|bytes| FORMAT.check(&dir.entry_path(&file), bytes))?;
         let parsed = bytes.map(|bytes| json::from_slice(&bytes, FILE_MAX, JSON_DEPTH_MAX));
         Ok(parsed.transpose().or_failed(unreadable)?.unwrap_or_default())
     }

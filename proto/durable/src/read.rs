@@ -76,6 +76,19 @@ impl FileContents {
     }
 }
 
+impl FormatVersion {
+    /// Checks the format of a file's contents, or of one of its lines.
+    ///
+    /// # Errors
+    /// [`ReadError::Newer`].
+    pub fn check(self, path: &Path, bytes: &[u8]) -> Result<(), ReadError> {
+        match self.detect_newer_version(bytes) {
+            Some(found) => Err(ReadError::Newer { path: path.to_owned(), found, known: self.max_supported() }),
+            None => Ok(()),
+        }
+    }
+}
+
 impl PrivateDir {
     /// Reads a whole file that satisfies the rules and has at most `max_bytes` bytes.
     ///
@@ -101,10 +114,8 @@ impl PrivateDir {
         format: FormatVersion,
     ) -> Result<FileContents, ReadError> {
         let loaded = self.read(name, max_bytes, rules)?;
-        if let FileContents::Found(bytes) = &loaded
-            && let Some(found) = format.detect_newer_version(bytes)
-        {
-            return Err(ReadError::Newer { path: self.entry_path(name), found, known: format.max_supported() });
+        if let FileContents::Found(bytes) = &loaded {
+            format.check(&self.entry_path(name), bytes)?;
         }
         Ok(loaded)
     }

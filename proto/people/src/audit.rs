@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::jobs::AuditedJob;
 use crate::scripts::AuditedScript;
 use crate::token::TokenName;
-pub use error::AuditError;
+pub use error::{AUDIT_FORMAT, AuditError, NewerLine};
 use lucia_proto::base::actions::{AuditAction, in_audit};
 use lucia_proto::base::bounded::OutOfBounds;
 use lucia_proto::base::bounded::Text;
@@ -201,6 +201,15 @@ impl AuditEntry {
         }
     }
 
+    /// Parses the line with this number, without checking its place in the chain.
+    ///
+    /// # Errors
+    /// [`AuditError::Newer`] or [`AuditError::Line`].
+    pub fn parse(number: u64, line: &[u8]) -> Result<Self, AuditError> {
+        check_format(number, line)?;
+        json::from_slice(line, AUDIT_LINE_MAX, JSON_DEPTH_MAX).map_err(|source| AuditError::Line { number, source })
+    }
+
     /// Serializes the entry, including the newline. These are the bytes that the next line hashes.
     ///
     /// # Errors
@@ -221,6 +230,26 @@ pub struct AuditView {
     pub last_sequence: u64,
     /// SHA-256 of the newest line.
     pub head: Digest,
+}
+
+/// Lines are canonical, so the number has only one spelling.
+fn check_format(number: u64, line: &[u8]) -> Result<(), NewerLine> {
+    let digits = line.strip_prefix(b"{\"schemaVersion\":").and_then(|rest| rest.split(|byte| *byte == b',').next());
+    match digits.and_then(|digits| str::from_utf8(digits).ok()?.parse().ok()) {
+        Some(found) if found > AUDIT_FORMAT => Err(NewerLine { number, found }),
+        _ => Ok(()),
+    }
+}
+
+impl AuditView {
+    /// Returns the first entry of a later format in an answer that could not be parsed.
+    #[must_use]
+    pub fn find_newer_line(answer: &serde_json::Value) -> Option<NewerLine> {
+        answer.get("entries")?.as_array()?.iter().find_map(|entry| {
+            let found = entry.get("schemaVersion")?.as_u64().filter(|found| *found > AUDIT_FORMAT)?;
+            Some(NewerLine { number: entry.get("sequence")?.as_u64()?, found })
+        })
+    }
 }
 
 /// Appends an entry to the chain and returns its line, including the newline.
@@ -245,10 +274,11 @@ pub fn append_entry(chain: &mut AuditChain, entry: AuditEntry) -> Result<String,
 pub fn verify_next_line(chain: &mut AuditChain, line: &[u8]) -> Result<AuditEntry, AuditError> {
     let number = chain.entries.saturating_add(1);
     if line.last() != Some(&b'\n') {
+        // A later format may allow longer lines than the caller has read.
+        check_format(number, line)?;
         return Err(AuditError::Cut { number: chain.entries });
     }
-    let entry: AuditEntry =
-        json::from_slice(line, AUDIT_LINE_MAX, JSON_DEPTH_MAX).map_err(|source| AuditError::Line { number, source })?;
+    let entry = AuditEntry::parse(number, line)?;
     if entry.to_line().is_ok_and(|text| text.as_bytes() != line) {
         return Err(AuditError::Form { number });
     }

@@ -15,9 +15,10 @@
 
 use std::fmt;
 use std::io::{Read, Write};
+use std::path::PathBuf;
 
 use lucia_daemon::failure::{Failure, OrFailed as _};
-use lucia_durable::FileName;
+use lucia_durable::{FileName, ReadError};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::json;
 use lucia_proto::base::limits::JSON_DEPTH_MAX;
@@ -30,7 +31,8 @@ use serde::{Deserialize, Serialize};
 use tar::{EntryType, Header};
 use zeroize::Zeroizing;
 
-use crate::files::known_file_name;
+use crate::files::{OWN_FORMAT, known_file_name};
+use crate::ledger;
 use crate::state_dir::BUNDLE;
 
 /// The size of the largest file in the archive, in bytes.
@@ -98,6 +100,18 @@ impl Part {
             },
         };
         (part.to_string() == path).then_some(part)
+    }
+
+    /// The worker would refuse a newer format too, but only after the restore has replaced its files.
+    fn check_format(&self, bytes: &[u8]) -> Result<(), ReadError> {
+        let path = PathBuf::from(self.to_string());
+        match self {
+            Self::Ledger(_) => {
+                bytes.split(|byte| *byte == b'\n').try_for_each(|line| ledger::FORMAT.check(&path, line))
+            }
+            Self::Worker(_) | Self::WorkerCa(_) => OWN_FORMAT.check(&path, bytes),
+            Self::Setting(_) | Self::Controller(_) | Self::RootKey => Ok(()),
+        }
     }
 
     const fn is_piece(&self) -> bool {
@@ -264,6 +278,7 @@ impl Backup {
                 (_, None) => return Err(Failure::new(format!("{} in it is not a file of a site", escape(path)))),
                 (_, Some(part)) => {
                     size.add(&part, bytes.len())?;
+                    part.check_format(&bytes)?;
                     hashes.push((path.to_owned(), Digest::of(&bytes)));
                     files.extend((!part.is_piece()).then_some((part, bytes)));
                 }

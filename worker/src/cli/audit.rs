@@ -113,9 +113,10 @@ fn verify_export(config: &Config, file: &Path, output: Output) -> VerbResult {
 fn verify_chain(ledger: &Ledger, mut lines: impl BufRead) -> Result<VerifiedExport, Exit> {
     let damaged = |error: &AuditError| {
         let why = error_chain(error);
-        Exit::failed(format!(
-            "this export does not match the anchored audit log: {why}; keep it, and try another export"
-        ))
+        Exit::failed(match error {
+            AuditError::Newer(_) => format!("{why}: upgrade the worker"),
+            _ => format!("this export does not match the anchored audit log: {why}; keep it, and try another export"),
+        })
     };
     let mut anchors = ledger.records().audit_log_anchors().iter().copied().peekable();
     let most = u64::try_from(AUDIT_LINE_MAX).unwrap_or(u64::MAX).saturating_add(1);

@@ -2,7 +2,7 @@
 //!
 //! A line torn by a crash looks like a damaged one. This file tells them apart: it is written after the lines that it
 //! counts and before any answer that depends on them. A truncation beyond it is harmless; one before it is a loss that
-//! a person must know about. It is read first, so it also declares the ledger's format.
+//! a person must know about.
 
 use lucia_durable::PrivateDir;
 use lucia_proto::base::digest::Digest;

@@ -49,6 +49,9 @@ pub enum LedgerError {
     /// It has fewer lines than this process saw.
     #[error("{path} was truncated while the worker was running; restore the worker from a backup")]
     Shrunk { path: PathBuf },
+    /// A later version wrote a line. An older copy would forget what that version barred.
+    #[error("a later version wrote line {number} of the ledger")]
+    Newer { number: u64, source: ReadError },
     /// A line is malformed.
     #[error("cannot read line {number} of {path}; restore the worker from a backup")]
     Line { path: PathBuf, number: u64, source: JsonError },

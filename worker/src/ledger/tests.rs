@@ -471,3 +471,14 @@ fn line_that_could_not_be_read_back_is_refused() {
     add(&mut ledger, &dir, &[restored(1)]).unwrap();
     assert_eq!(Ledger::load(&dir).unwrap().records().line_count(), 2);
 }
+
+/// An older worker takes what it does not know for damage, unless the line has a higher number; see `FORMAT`.
+#[test]
+fn first_format_gains_no_kind_or_member() {
+    let known = |line: &str| {
+        let message = serde_json::from_str::<Line>(line).unwrap_err().to_string();
+        message.split('`').skip(3).step_by(2).map(|name| format!("{name}\n")).collect::<String>()
+    };
+    let names = format!("{}\n{}", known(r#"{"kind":"later"}"#), known(r#"{"later":0}"#));
+    expect_test::expect_file!["format-1.txt"].assert_eq(&names);
+}

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use lucia_daemon::clock::now;
-use lucia_people::audit::{AuditActor, AuditEntry, AuditError, AuditVia, AuditView};
+use lucia_people::audit::{AuditActor, AuditEntry, AuditError, AuditVia, NewerLine};
 use lucia_people::calls::PeopleCall;
 use lucia_people::display;
 use lucia_proto::base::code::Code;
@@ -52,6 +52,7 @@ problems! {
     pub(crate) enum AuditProblem {
         Broken(why: AuditError) = audit_error_code(why), FAILED, ["the audit log failed verification: {}", escape(&error_chain(why))],
             ["compare it with an older export and with the worker's ledger"];
+        Newer(line: NewerLine) = "audit_newer", FAILED, ["{line}"], ["upgrade luciactl"];
         Rewritten(line: u64) = "audit_rewritten", FAILED,
             ["the audit log was rewritten: line {line} has changed."],
             ["Compare it with an older export and with the worker's ledger"];
@@ -70,7 +71,7 @@ const fn audit_error_code(error: &AuditError) -> &'static str {
         AuditError::Chain { .. } => "audit_chain_broken",
         AuditError::Cut { .. } => "audit_line_cut",
         AuditError::Short { .. } => "audit_shorter",
-        AuditError::TooLong => "",
+        AuditError::Newer(_) | AuditError::TooLong => "",
     }
 }
 
@@ -234,7 +235,7 @@ async fn show_log(session: &Session, args: &Audit) -> Result<(), Failure> {
     let mut list = EventTable::new(session, &heading, &["NODE ID", "REFUSAL"], follow);
     let (mut last, mut found) = (args.lines, VecDeque::new());
     loop {
-        let view: AuditView = client.fetch_page_after(PeopleCall::Audit, &"", &format!("{after}{limit}")).await?;
+        let view = client.fetch_audit_page(&format!("{after}{limit}")).await?.map_err(AuditProblem::Newer)?;
         after = view.entries.iter().map(|entry| entry.sequence).fold(after, u64::max);
         let has_more = after < view.last_sequence && !view.entries.is_empty();
         found.extend(view.entries.into_iter().filter(is_wanted));
@@ -299,7 +300,7 @@ async fn fetch_and_verify_log(
     let mut verifier = ChainVerifier::new(anchors);
     let mut progress = None;
     loop {
-        let view: AuditView = client.fetch_page_after(PeopleCall::Audit, &"", &verifier.chain.entries).await?;
+        let view = client.fetch_audit_page(&verifier.chain.entries).await?.map_err(AuditProblem::Newer)?;
         let all = usize::try_from(view.last_sequence).unwrap_or(usize::MAX);
         let progress = progress.get_or_insert_with(|| ProgressLine::new("Reading the audit log, line", all));
         for entry in &view.entries {
@@ -332,7 +333,10 @@ impl<'a> ChainVerifier<'a> {
     }
 
     fn push_line(&mut self, line: &[u8]) -> Result<(), AuditProblem> {
-        lucia_people::audit::verify_next_line(&mut self.chain, line).map_err(AuditProblem::Broken)?;
+        lucia_people::audit::verify_next_line(&mut self.chain, line).map_err(|error| match error {
+            AuditError::Newer(line) => AuditProblem::Newer(line),
+            damage => AuditProblem::Broken(damage),
+        })?;
         let is_other = |anchor: &&AuditChain| anchor.entries == self.chain.entries && anchor.head != self.chain.head;
         self.anchors.iter().find(is_other).map_or(Ok(()), |anchor| Err(AuditProblem::Rewritten(anchor.entries)))
     }

@@ -163,3 +163,24 @@ fn the_descriptor_is_used_not_the_path() {
     dir.replace(&name("f"), b"x", 0o600).unwrap();
     assert_eq!(std::fs::read(away.join("f")).unwrap(), b"x");
 }
+
+#[test]
+fn setgid_bit_is_no_reason_to_refuse() {
+    let scratch = Scratch::new();
+    let path = scratch.path().join("unpacked");
+    std::fs::create_dir(&path).unwrap();
+    for (mode, is_usable) in [(0o2700, true), (0o2710, false), (0o4700, false), (0o1700, false)] {
+        set_mode(&path, mode);
+        assert_eq!(PrivateDir::open(&path, DirRules::private()).is_ok(), is_usable, "{mode:o}");
+        assert_eq!(PrivateDir::preview_create(&path, DirRules::private()).is_ok(), is_usable, "{mode:o}");
+    }
+}
+
+#[test]
+fn preview_of_a_missing_directory_creates_nothing() {
+    let scratch = Scratch::new();
+    for path in ["missing", "missing/inner"].map(|name| scratch.path().join(name)) {
+        assert!(PrivateDir::preview_create(&path, DirRules::private()).unwrap().is_none());
+        assert!(!path.exists());
+    }
+}

@@ -2,9 +2,26 @@
 
 use lucia_proto::base::json::JsonError;
 
-/// Why an audit log is malformed or has been altered.
+/// The newest format of a line. A line without a number has the first format. One with a later action, code or member must
+/// begin with a higher `schemaVersion`.
+pub const AUDIT_FORMAT: u64 = 1;
+
+/// A later version wrote a line, which may be intact.
+#[derive(Debug, thiserror::Error)]
+#[error("line {number} of the audit log has format {found}, but this version only reads up to {AUDIT_FORMAT}")]
+pub struct NewerLine {
+    /// The line number, starting at 1.
+    pub number: u64,
+    /// Its format.
+    pub found: u64,
+}
+
+/// Why an audit log cannot be verified.
 #[derive(Debug, thiserror::Error)]
 pub enum AuditError {
+    /// A line has a later format. Unlike the others, this is no sign of damage.
+    #[error(transparent)]
+    Newer(#[from] NewerLine),
     /// A line cannot be parsed.
     #[error("line {number} is not an audit entry")]
     Line {

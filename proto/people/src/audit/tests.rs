@@ -106,3 +106,24 @@ fn the_golden_lines_never_change() {
     assert_eq!(text.lines().next(), Some(golden));
     assert_eq!(chain.head.to_string(), "b7ffa828d8aa5bcc0dbdba8ae78b4cfcb1659d2ad037addf52d8eb69dbfe6a8e");
 }
+
+/// An older program takes what it does not know for an edit, unless the line has a higher number; see [`AUDIT_FORMAT`].
+#[test]
+fn first_format_gains_no_action_or_member() {
+    let message = serde_json::from_str::<AuditEntry>(r#"{"later":0}"#).unwrap_err().to_string();
+    let members = message.split('`').skip(3).step_by(2);
+    let names = AuditAction::ALL.iter().map(|action| action.audit_name()).chain([""]).chain(members);
+    expect_test::expect_file!["format-1.txt"].assert_eq(&names.map(|name| format!("{name}\n")).collect::<String>());
+}
+
+#[test]
+fn later_line_is_refused_by_its_format() {
+    let (text, chain) = sample_log();
+    let verify = |line: &str| verify_whole_log(format!("{text}{line}").as_bytes(), None).unwrap_err();
+    for line in ["{\"schemaVersion\":2,\"later\":0}\n", "{\"schemaVersion\":2,\"cut"] {
+        assert!(
+            matches!(verify(line), AuditError::Newer(NewerLine { number, found: 2 }) if number == chain.entries + 1)
+        );
+    }
+    assert!(matches!(verify("{\"schemaVersion\":1,\"later\":0}\n"), AuditError::Line { .. }));
+}

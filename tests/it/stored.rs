@@ -1,0 +1,85 @@
+//! What each release stored opens with today's programs, which show what that release showed. See tests/stored/README.md.
+
+mod compare;
+mod doctor;
+mod listings;
+mod machines;
+mod newer;
+mod system;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use self::compare::assert_listings;
+use self::machines::{CONTROLLER_STATE, Machines, STORED, built_programs, shell};
+
+/// Returns the folders of the releases that have this file, oldest first.
+fn releases_with(file: &str) -> Vec<PathBuf> {
+    let folders = fs::read_dir(STORED).unwrap().map(|entry| entry.unwrap().path());
+    let mut releases: Vec<_> = folders.filter(|folder| folder.join(file).exists()).collect();
+    assert!(!releases.is_empty(), "no release has {file}");
+    releases.sort();
+    releases
+}
+
+/// Starts the site twice, since the second start reads what the first has converted.
+fn assert_site_opens(release: &Path, machines: &Machines) {
+    for _ in 0..2 {
+        machines.run("root@site$ lucia-controller doctor").assert_success();
+        let _controller = machines.start_controller();
+        assert_listings(release, "site.txt", &[], |command| machines.run(command));
+    }
+    machines.run("root@site$ lucia-controller audit verify").assert_success();
+    machines.run("root@site$ lucia-enrollment-worker once").assert_success();
+}
+
+#[test]
+fn sites_show_what_their_release_showed() {
+    for release in releases_with("site.txt") {
+        assert_site_opens(&release, &Machines::with_site(&release, &built_programs()));
+    }
+}
+
+/// On a new host, the packages have created the directories with a setgid bit, which `tar` passes on.
+#[test]
+fn tar_backups_open_below_setgid_directories() {
+    for release in releases_with("site.txt") {
+        let machines = Machines::new(&release, &built_programs());
+        let (state, worker) = (machines.path("site", CONTROLLER_STATE), machines.path("site", "var/lib/lucia/worker"));
+        shell(r#"mkdir -p "$1/nodes" "$2"; chmod 2750 "$1" "$1/nodes""#, &[&state, &worker]);
+        machines.unpack_site();
+        // Which directories inherit it depends on the user and on the version of tar.
+        shell(r#"find "$1" -type d -exec chmod g+s {} +"#, &[&machines.path("site", "")]);
+        assert_site_opens(&release, &machines);
+    }
+}
+
+#[test]
+fn owners_keep_their_keys_and_what_they_confirmed() {
+    for release in releases_with("owners.txt") {
+        let machines = Machines::with_site(&release, &built_programs());
+        let _controller = machines.start_controller();
+        machines.unpack("laptop");
+        assert_listings(&release, "owners.txt", &[], |command| machines.run(command));
+        // With --yes, this needs the label and the script that alice's computer has confirmed.
+        machines.run("alice@laptop$ luciactl exec --label rack=b --script disk-usage --yes --no-wait").assert_success();
+    }
+}
+
+#[test]
+fn connectors_keep_their_credential_and_alerts() {
+    for release in releases_with("connector.txt") {
+        let machines = Machines::with_site(&release, &built_programs());
+        let _programs = (machines.start_controller(), machines.start_connector());
+        assert_listings(&release, "connector.txt", &[], |command| machines.run(command));
+    }
+}
+
+#[test]
+fn first_contact_and_provisioning_keep_their_files() {
+    for release in releases_with("edge.txt") {
+        let machines = Machines::new(&release, &built_programs());
+        ["edge-1", "edge-2"].into_iter().for_each(|machine| machines.unpack(machine));
+        assert_listings(&release, "edge.txt", &[], |command| machines.run(command));
+    }
+}
