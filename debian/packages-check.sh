@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# make check-packages: the checks of target/packages that are too slow for `make test`. Arguments pick some of them.
+# make check-packages: the checks of target/packages that are too slow for `make test-system`. Arguments pick some of them.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 # shellcheck source=debian/debian-root.sh

@@ -9,7 +9,7 @@ pub(crate) enum Size {
     Full,
     /// A fifth, for a rough comparison of two commits.
     Quick,
-    /// Just enough to reach every line, for `make test`.
+    /// Just enough to reach every line, for `make soak`.
     Tiny,
 }
 

@@ -1,4 +1,4 @@
-//! How much a test repeats: a little in `make test`, and its full count in `make soak`, which sets `LUCIA_SOAK=1`.
+//! How much a test repeats: a little by default, and its full count in `make soak`, which sets `LUCIA_SOAK=1`.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::LazyLock;
@@ -22,7 +22,7 @@ pub fn seed() -> u64 {
     *SEED
 }
 
-/// Returns `fixed` in `make test`, so that it is repeatable, and [`seed`] under `make soak`, so that each run explores.
+/// Returns `fixed` by default, so that it is repeatable, and [`seed`] under `make soak`, so that each run explores.
 #[must_use]
 pub fn seed_or(fixed: u64) -> u64 {
     if rounds(false, true) { seed() } else { fixed }

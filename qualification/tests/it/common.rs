@@ -3,9 +3,7 @@
 use std::fs;
 use std::path::PathBuf;
 
-use lucia_qualification::demo::page_possible;
-use lucia_qualification::node::{Node, NodeSpec, check_node_support, node_root};
-use lucia_qualification::preflight::check_site_support;
+use lucia_qualification::node::{Node, NodeSpec, node_root};
 use lucia_qualification::workspace;
 
 /// A directory under target/ that is removed when the test ends.
@@ -18,7 +16,6 @@ impl Scratch {
         Self(path)
     }
 
-    #[allow(dead_code, reason = "not every test file boots one itself")]
     pub(crate) fn spec(&self, name: &str) -> NodeSpec {
         NodeSpec {
             helper: env!("CARGO_BIN_EXE_lucia-qualification").into(),

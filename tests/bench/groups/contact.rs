@@ -54,7 +54,7 @@ pub(crate) fn measure(bin: &Path, size: Size, figures: &mut Figures) -> Result<(
     let lost = beats.iter().filter(|beat| !beat.accepted).count();
     figures.add("heartbeats lost in 1,000 announcements a minute from 50 sources", lost as f64, "", Goal::Exactly(0.0));
     figures.add("announcements on disk afterwards", bytes as f64 / 1e6, "MB", Goal::AtMost(8.0));
-    // `make test` has the guide for this.
+    // `make test-system` has the guide for this.
     if size == Size::Tiny { Ok(()) } else { measure_one_machine(bin, figures) }
 }
 

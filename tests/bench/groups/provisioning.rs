@@ -47,7 +47,7 @@ pub(crate) fn measure(bin: &Path, size: Size, figures: &mut Figures) -> Result<(
     })?;
     let what = format!("{count} machines behind one address, until all have certificates and server JWTs");
     figures.add(&what, seconds, "s", Goal::AtMost(120.0));
-    // `make test` has the guide for this.
+    // `make test-system` has the guide for this.
     if size == Size::Tiny { Ok(()) } else { measure_one_server(bin, figures) }
 }
 

@@ -45,7 +45,7 @@ pub(crate) fn measure(bin: &Path, size: Size, figures: &mut Figures) -> Result<(
         "s",
         Goal::AtMost(120.0),
     );
-    // `make test` has the guide for this.
+    // `make test-system` has the guide for this.
     if size == Size::Tiny { Ok(()) } else { measure_one_server(bin, figures) }
 }
 

@@ -30,7 +30,7 @@ use crate::site::{NAME, RawResponse, Scratch, Site, read_response};
 /// Cases per phase and call. Together with the boundary cases, the run takes about a minute.
 const EXAMPLES: &str = "8";
 const SOAK_EXAMPLES: &str = "80";
-/// Ends a run that hangs. `.config/nextest.toml` keeps other tests from starving it.
+/// Ends a run that hangs.
 const TIMEOUT: Duration = Duration::from_secs(720);
 /// An owner's calls are rate-limited, so calls that come sooner go over the socket, which is not.
 const BETWEEN_PROOFS: Duration = Duration::from_millis(120);

@@ -109,7 +109,7 @@ async fn frozen_or_partitioned_controller_commits_nothing_more() {
     let (mut cluster, mut node) = Cluster::start("failover-freeze").await;
     let before = cluster.opened_windows();
     crate::faults::takeover::suspend(cluster.process(0));
-    // `make test` resumes it right after the takeover.
+    // `make test-system` resumes it right after the takeover.
     let freeze = tokio::time::sleep(rounds(Duration::ZERO, Duration::from_secs(30)));
     let waiting = send_change(&cluster, 0);
     eventually("a takeover", || cluster.status(1));

@@ -11,7 +11,7 @@ use super::cluster::{CONTROLLERS, Cluster, RELAY, eventually};
 use super::jobs::Jobs;
 use super::move_node;
 
-/// In the two rounds of `make test`, this kills the active controller while jobs are signed, and cuts off the relay.
+/// In the two rounds of `make test-system`, this kills the active controller while jobs are signed, and cuts off the relay.
 const TEST_SEED: u64 = 22;
 
 /// Tries to save another version of a script on both controllers, and notes its hash if one acknowledges it.

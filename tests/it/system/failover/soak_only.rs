@@ -1,5 +1,4 @@
-//! The database of `docs/high-availability.md`: Patroni in synchronous mode, on etcd. `.config/nextest.toml` leaves it
-//! to `make soak`.
+//! The database of `docs/high-availability.md`: Patroni in synchronous mode, on etcd.
 
 use std::path::Path;
 

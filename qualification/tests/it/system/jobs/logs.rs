@@ -7,7 +7,6 @@ use lucia_qualification::node::Node;
 use lucia_qualification::quickstart::Quickstart;
 use lucia_qualification::terminal::Terminal;
 
-use super::owner::on_both_suites;
 use crate::fleet::{eventually, ok, sh};
 
 const RUN: &str = "docker run -d --network none --stop-timeout 0";
@@ -126,10 +125,7 @@ fn check_container_logs(fleet: &Quickstart, server: &Node) {
     }
 }
 
-#[test]
-fn logs_arrive_once_and_in_order_across_restarts() {
-    on_both_suites("logs", 1, |fleet| {
-        check_journal_logs(fleet, &fleet.servers["web-1"]);
-        check_container_logs(fleet, &fleet.servers["web-1"]);
-    });
+pub(super) fn logs_arrive_once_and_in_order_across_restarts(fleet: &mut Quickstart) {
+    check_journal_logs(fleet, &fleet.servers["web-1"]);
+    check_container_logs(fleet, &fleet.servers["web-1"]);
 }

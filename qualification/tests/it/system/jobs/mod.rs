@@ -11,3 +11,13 @@ mod runtime;
 mod scripts;
 mod stacks;
 mod updates;
+
+/// Each of these leaves the fleet in working order, so they share one.
+#[test]
+fn harmless_stories() {
+    owner::on_both_suites("harmless", 1, |fleet| {
+        scripts::every_script_ends_once_within_its_limits(fleet);
+        restarts::a_restart_happens_once_and_only_where_it_may(fleet);
+        logs::logs_arrive_once_and_in_order_across_restarts(fleet);
+    });
+}

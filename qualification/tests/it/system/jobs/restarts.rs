@@ -2,10 +2,10 @@
 
 use lucia_qualification::quickstart::Quickstart;
 
-use super::owner::{assert_ends, exec, on_both_suites, order};
+use super::owner::{assert_ends, exec, order};
 use crate::fleet::{eventually, sh};
 
-fn check_restarts(fleet: &mut Quickstart) {
+pub(super) fn a_restart_happens_once_and_only_where_it_may(fleet: &mut Quickstart) {
     let server = &fleet.servers["web-1"];
     sh(
         server,
@@ -35,9 +35,4 @@ fn check_restarts(fleet: &mut Quickstart) {
     assert_ends(fleet, &apt, "stopped 15", "shutdown");
     // A second reboot would keep this from ending. It spans two heartbeats.
     assert_ends(fleet, &exec(fleet, "", "sleep 7"), "done 0", "");
-}
-
-#[test]
-fn a_restart_happens_once_and_only_where_it_may() {
-    on_both_suites("restarts", 1, check_restarts);
 }

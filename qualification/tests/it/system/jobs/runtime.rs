@@ -64,7 +64,7 @@ fn install(fleet: &Quickstart, options: &str) -> String {
     order(fleet, &format!("{} {options}", block.split_once("luciactl ").unwrap().1.trim()), &[])
 }
 
-fn check_installation(fleet: &Quickstart, server: &Node) -> bool {
+fn check_installation(fleet: &Quickstart, server: &Node) {
     wait_for_runtime(fleet, "NotInstalled", [false, false]);
     docker::install(server).unwrap();
     wait_for_runtime(fleet, "Failed", [true, false]);
@@ -92,7 +92,6 @@ fn check_installation(fleet: &Quickstart, server: &Node) -> bool {
     assert_ends(fleet, &install(fleet, ""), "done 0", "docker-compose");
     assert_ends(fleet, &install(fleet, "--nvidia"), "refused", "nvidia-smi");
     assert_eq!(engine(), before);
-    true
 }
 
 fn check_stopped_docker(fleet: &Quickstart, server: &Node) {
@@ -122,9 +121,8 @@ fn runtime_is_installed_and_checked_on_a_real_node() {
     on_both_suites("runtime", 1, |fleet| {
         let server = &fleet.servers["web-1"];
         sh(server, "echo 1 | tee /etc/lucia-test-sample /etc/lucia-test-heartbeat; systemctl restart lucia-node-agent");
-        if check_installation(fleet, server) {
+        check_installation(fleet, server);
             check_stopped_docker(fleet, server);
             check_nvidia(fleet, server);
-        }
     });
 }

@@ -47,7 +47,7 @@ const SCRIPTS: &[(&str, &str, &str, &str)] = &[
     ("--interpreter bash --timeout 3", "f() { f | f & }; f; read -t 600 <> /dev/ptmx", "timed-out 15", ""),
 ];
 
-fn check_scripts(fleet: &mut Quickstart) {
+pub(super) fn every_script_ends_once_within_its_limits(fleet: &mut Quickstart) {
     let server = &fleet.servers["web-1"];
     sh(server, "useradd -o -u 0 toor");
     // Three at a time: a fork bomb would starve the short time limits of all others.
@@ -132,11 +132,6 @@ fn check_mishaps(fleet: &mut Quickstart) {
     let code = start_waiting_script(fleet);
     sh(server, "lucia-node-agent leave --yes");
     eventually(server, &format!("! systemctl is-active lucia-exec-{code} && ! ls {state}/jobs"));
-}
-
-#[test]
-fn every_script_ends_once_within_its_limits() {
-    on_both_suites("scripts", 1, check_scripts);
 }
 
 #[test]

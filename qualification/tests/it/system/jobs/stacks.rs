@@ -111,13 +111,12 @@ fn assert_serves(server: &Node, version: &str) {
     assert_eq!(seen, format!("{version}\nrow\nrow\n"));
 }
 
-fn prepare_node(fleet: &Quickstart, server: &Node) -> bool {
+fn prepare_node(fleet: &Quickstart, server: &Node) {
     docker::install(server).unwrap();
     install_compose(server).unwrap();
     sh(server, IMPORT_IMAGE);
     sh(server, SHORTEN_DELAYS);
     eventually(&fleet.site, "luciactl --json nodes show web-1 | grep composeVersion");
-    true
 }
 
 fn check_first_deploy(fleet: &Quickstart, server: &Node) {
@@ -306,7 +305,7 @@ fn check_removal(fleet: &Quickstart, server: &Node) {
 fn stack_is_deployed_rolled_back_and_removed() {
     on_both_suites("stacks", 1, |fleet| {
         let server = &fleet.servers["web-1"];
-        if prepare_node(fleet, server) {
+        prepare_node(fleet, server);
             check_first_deploy(fleet, server);
             check_malformed_env(fleet, server);
             check_rollbacks(fleet, server);
@@ -318,7 +317,6 @@ fn stack_is_deployed_rolled_back_and_removed() {
             check_missed_deploys(fleet, server);
             check_silent_agent(fleet, server);
             check_removal(fleet, server);
-        }
     });
 }
 
@@ -479,9 +477,7 @@ fn check_node_removal_and_purge(fleet: &Quickstart, server: &Node) {
 fn stack_outlives_reboots_kills_and_the_agent() {
     on_both_suites("stack-faults", 1, |fleet| {
         let server = &fleet.servers["web-1"];
-        if !prepare_node(fleet, server) {
-            return;
-        }
+        prepare_node(fleet, server);
         check_adoption(fleet, server);
         sh(server, START_DOCKER_AT_BOOT);
         sh(server, "mkdir /srv/share; echo film >/srv/share/film");

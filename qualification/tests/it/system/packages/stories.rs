@@ -1,4 +1,4 @@
-//! What must hold for any packages: those of the debug programs in `make test`, the real ones in `make check-packages`.
+//! What must hold for any packages: those of the debug programs in `make test-system`, the real ones in `make check-packages`.
 
 use std::collections::BTreeSet;
 
