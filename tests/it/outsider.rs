@@ -191,16 +191,16 @@ async fn pending_response_says_who_it_waits_for() {
     let fingerprint = node.key.public().fingerprint();
     let (code, hex) = (fingerprint.verification_code().to_string(), fingerprint.to_string());
     let approve = [
-"machines",
-"approve",
-&code,
-"--fingerprint",
-&hex,
-"--hostname",
-node.hostname.as_str(),
-"--disk",
-"sim-disk",
-];
+        "machines",
+        "approve",
+        &code,
+        "--fingerprint",
+        &hex,
+        "--hostname",
+        node.hostname.as_str(),
+        "--disk",
+        "sim-disk",
+    ];
     fleet.site.ctl(&[&approve[..], &["--yes"]].concat()).unwrap();
     let task_id = node.install().await.unwrap();
 
@@ -241,8 +241,17 @@ mod system {
         let node: Fingerprint = hex.parse().unwrap();
         let code = node.verification_code();
         fleet
-.run_luciactl(&["machines", "approve", code.as_str(), "--fingerprint", hex, "--hostname", HOSTNAME, "--yes"])
-.unwrap();
+            .run_luciactl(&[
+                "machines",
+                "approve",
+                code.as_str(),
+                "--fingerprint",
+                hex,
+                "--hostname",
+                HOSTNAME,
+                "--yes",
+            ])
+            .unwrap();
         wait_for_event(&mut client, &[("event", "heartbeat")]);
         assert_eq!(fleet.machine()["phase"], "Managed");
         let file = |dir: &str| format!("{dir}/{}.json", node.node_id());

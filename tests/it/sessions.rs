@@ -173,11 +173,11 @@ async fn session_covers_reads_not_changes_and_ends_at_logout() {
         desk.assert_prompts(words, 0, false);
     }
     assert_eq!(
-["nodes", "orders script list", "machines close"].map(|words| desk.needs_key(words)),
-[false, true, true]
-);
-desk.assert_prompts("machines open --minutes 5", 1, false);
-let scripts = desk.run_on_terminal("orders script list");
+        ["nodes", "orders script list", "machines close"].map(|words| desk.needs_key(words)),
+        [false, true, true]
+    );
+    desk.assert_prompts("machines open --minutes 5", 1, false);
+    let scripts = desk.run_on_terminal("orders script list");
     assert!(scripts.succeeded && scripts.prompts == 1 && scripts.screen.contains("--with-logs"), "{scripts:?}");
 
     desk.with_key("account session start --with-logs").unwrap();
@@ -249,7 +249,7 @@ async fn one_passphrase_lasts_until_the_key_is_locked() {
         let (hex, name) = (machine.key.public().fingerprint(), machine.hostname.clone());
         let code = hex.verification_code();
         desk.with_key(&format!("machines approve {code} --fingerprint {hex} --hostname {name} --disk sim-disk --yes"))
-.unwrap();
+            .unwrap();
         let (task, mut tries) = (machine.install().await.unwrap(), 0);
         while !machine.enroll(&task).await.unwrap() {
             tries += 1;
@@ -279,8 +279,8 @@ async fn one_passphrase_lasts_until_the_key_is_locked() {
         assert!(desk.needs_key("orders script list"));
     }
     desk.assert_prompts("orders script list", 1, false);
-desk.assert_prompts("account logout", 0, false);
-assert!(desk.needs_key("orders script list"));
+    desk.assert_prompts("account logout", 0, false);
+    assert!(desk.needs_key("orders script list"));
 }
 
 mod system {
@@ -335,7 +335,8 @@ mod system {
         machine.discover().await.unwrap();
         let (hex, name, before) = (machine.key.public().fingerprint(), machine.hostname.clone(), confirmations());
         let code = hex.verification_code();
-        desk.json(&format!("machines approve {code} --fingerprint {hex} --hostname {name} --disk sim-disk --yes")).unwrap();
+        desk.json(&format!("machines approve {code} --fingerprint {hex} --hostname {name} --disk sim-disk --yes"))
+            .unwrap();
         assert_eq!(confirmations() - before, 4, "the approval, the draft, the signature and its upload");
         let task = machine.install().await.unwrap();
         let mut tries = 0;

@@ -237,7 +237,7 @@ mod system {
             browser.click("#labels-form button");
             browser.wait_for_text(labels);
         }
-        
+
         browser.screenshot("job-labels");
         browser.run("scrollTo(0, 0)");
         take_screenshots(&browser, "server");

@@ -59,58 +59,6 @@ fn roster_with_key(world: &OrderWorld, key: &PrivateKey) -> RosterView {
 }
 
 #[test]
-fn login_creates_a_private_encrypted_key() {
-    let world = world();
-    let server = ScriptedController::new(world.clone(), vec![accept_application()]);
-    let site = Workstation::bare(&world);
-    let output = login_with_passphrase(&site, server.port, &["--no-wait"]);
-    assert_exit(&output, 0, "lucia-enrollment-worker owner approve");
-    let requests = server.finish();
-    let application: Application = json::from_str(&requests[0].body, HOST_BODY_MAX, 8).unwrap();
-    let key = application.verify_key_possession().unwrap();
-    let (code, fingerprint) = (owner::verification_code(&key), key.fingerprint());
-    let line = format!("lucia-enrollment-worker owner approve {code} --fingerprint {fingerprint}");
-    assert!(output_text(&output).contains(&line), "{}", output_text(&output));
-    assert_eq!(application.name.as_str(), "alice");
-
-    for (name, mode) in
-        [("luciactl.toml", 0o600), ("localhost", 0o700), ("localhost/owner.key", 0o600), ("localhost/root.pem", 0o600)]
-    {
-        assert_eq!(site.mode(name), mode, "{name}");
-    }
-    assert_eq!(site.read("localhost/root.pem"), world.ca.root_pem());
-    let sealed = site.read("localhost/owner.key");
-    assert!(sealed.starts_with("-----BEGIN ENCRYPTED PRIVATE KEY-----"), "{sealed}");
-    assert!(!output_text(&output).contains(PASSPHRASE));
-
-    // Other tools open it with the passphrase, and only with that.
-    let open = |passphrase: &str| {
-        let mut openssl = program("openssl");
-        openssl.args([
-            "pkcs8",
-            "-in",
-            path_arg(&site.path("localhost/owner.key")),
-            "-passin",
-            &format!("pass:{passphrase}"),
-        ]);
-        openssl.output().unwrap()
-    };
-    let opened = open(PASSPHRASE);
-    let text = String::from_utf8(opened.stdout).unwrap();
-    assert_eq!(PrivateKey::from_pem(&text).unwrap().public(), &key, "{}", String::from_utf8_lossy(&opened.stderr));
-    assert!(!open("another").status.success());
-
-    // So do we. Without a terminal, the passphrase must come from a file.
-    let wrong = site.path("wrong");
-    site.write("wrong", "another phrase\n", 0o600);
-    site.assert_refused(&["nodes", "--passphrase-file", path_arg(&wrong)], 77, "passphrase_wrong");
-    assert_exit(&site.run(&["nodes", "--passphrase-file", path_arg(&site.path("nowhere"))]), 78, "nowhere");
-    site.write("wrong", &format!("{PASSPHRASE}\n"), 0o644);
-    assert_exit(&site.run(&["nodes", "--passphrase-file", path_arg(&wrong)]), 78, "chmod 600");
-    assert_eq!(server.requests().len(), 1);
-}
-
-#[test]
 fn the_same_login_asks_again_with_the_same_key() {
     let world = world();
     let server = ScriptedController::new(world.clone(), vec![accept_application(), accept_application()]);
@@ -440,5 +388,64 @@ fn with_a_lying_controller_login_sends_and_writes_nothing() {
         assert!(!text.contains(&theirs[..8]), "{text}");
         assert!(server.finish().is_empty());
         assert_eq!(std::fs::read_dir(&site.dir).unwrap().count(), 0);
+    }
+}
+
+mod system {
+    use super::*;
+
+    #[test]
+    fn login_creates_a_private_encrypted_key() {
+        let world = world();
+        let server = ScriptedController::new(world.clone(), vec![accept_application()]);
+        let site = Workstation::bare(&world);
+        let output = login_with_passphrase(&site, server.port, &["--no-wait"]);
+        assert_exit(&output, 0, "lucia-enrollment-worker owner approve");
+        let requests = server.finish();
+        let application: Application = json::from_str(&requests[0].body, HOST_BODY_MAX, 8).unwrap();
+        let key = application.verify_key_possession().unwrap();
+        let (code, fingerprint) = (owner::verification_code(&key), key.fingerprint());
+        let line = format!("lucia-enrollment-worker owner approve {code} --fingerprint {fingerprint}");
+        assert!(output_text(&output).contains(&line), "{}", output_text(&output));
+        assert_eq!(application.name.as_str(), "alice");
+
+        for (name, mode) in [
+            ("luciactl.toml", 0o600),
+            ("localhost", 0o700),
+            ("localhost/owner.key", 0o600),
+            ("localhost/root.pem", 0o600),
+        ] {
+            assert_eq!(site.mode(name), mode, "{name}");
+        }
+        assert_eq!(site.read("localhost/root.pem"), world.ca.root_pem());
+        let sealed = site.read("localhost/owner.key");
+        assert!(sealed.starts_with("-----BEGIN ENCRYPTED PRIVATE KEY-----"), "{sealed}");
+        assert!(!output_text(&output).contains(PASSPHRASE));
+
+        // Other tools open it with the passphrase, and only with that.
+        let open = |passphrase: &str| {
+            let mut openssl = program("openssl");
+            openssl.args([
+                "pkcs8",
+                "-in",
+                path_arg(&site.path("localhost/owner.key")),
+                "-passin",
+                &format!("pass:{passphrase}"),
+            ]);
+            openssl.output().unwrap()
+        };
+        let opened = open(PASSPHRASE);
+        let text = String::from_utf8(opened.stdout).unwrap();
+        assert_eq!(PrivateKey::from_pem(&text).unwrap().public(), &key, "{}", String::from_utf8_lossy(&opened.stderr));
+        assert!(!open("another").status.success());
+
+        // So do we. Without a terminal, the passphrase must come from a file.
+        let wrong = site.path("wrong");
+        site.write("wrong", "another phrase\n", 0o600);
+        site.assert_refused(&["nodes", "--passphrase-file", path_arg(&wrong)], 77, "passphrase_wrong");
+        assert_exit(&site.run(&["nodes", "--passphrase-file", path_arg(&site.path("nowhere"))]), 78, "nowhere");
+        site.write("wrong", &format!("{PASSPHRASE}\n"), 0o644);
+        assert_exit(&site.run(&["nodes", "--passphrase-file", path_arg(&wrong)]), 78, "chmod 600");
+        assert_eq!(server.requests().len(), 1);
     }
 }

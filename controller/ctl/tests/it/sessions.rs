@@ -15,17 +15,7 @@ fn owner_key_reads_when_a_session_is_refused() {
         vec![refused(), respond_with("GET /api/host/roster", &roster_view(&world)), refused()],
     );
     let site = Workstation::alice(&world, server.port);
-    let mut openssl = program("openssl");
-    openssl.args([
-        "pkcs8",
-        "-topk8",
-        "-scrypt",
-        "-passout",
-        "pass:passphrase",
-        "-in",
-        path_arg(&site.path("owner.key")),
-    ]);
-    site.write("owner.key", &String::from_utf8(openssl.output().unwrap().stdout).unwrap(), 0o600);
+    site.encrypt_key("passphrase");
     DirBuilder::new().mode(0o700).create(site.path("run")).unwrap();
 
     let (done, text) = site.on_terminal(&["account", "owners"], &["passphrase"]);

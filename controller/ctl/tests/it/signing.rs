@@ -259,13 +259,9 @@ fn order_that_was_not_given_exits_with_64_or_more() {
             assert_exit(&site.run(command), 75, "");
         }
     }
-    site.write("right", "correct horse", 0o600);
     site.write("wrong", "battery staple", 0o600);
-    let [plain, sealed, right, wrong] = ["owner.key", "sealed.key", "right", "wrong"].map(|name| site.path(name));
-    let mut openssl = crate::workstation::program("openssl");
-    openssl.args(["pkcs8", "-topk8", "-scrypt", "-scrypt_N", "16", "-in", path_arg(&plain), "-out", path_arg(&sealed)]);
-    assert!(openssl.args(["-passout", &format!("file:{}", path_arg(&right))]).status().unwrap().success());
-    site.write("owner.key", &site.read("sealed.key"), 0o600);
+    let wrong = site.path("wrong");
+    site.encrypt_key("correct horse");
     for command in &commands {
         site.assert_refused(&[command, &["--passphrase-file", path_arg(&wrong)][..]].concat(), 77, "passphrase_wrong");
         let mut detached = crate::workstation::program("setsid");

@@ -14,6 +14,8 @@ use lucia_proto::base::limits::HOST_BODY_MAX;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::pki::key::VerificationCode;
 use lucia_proto::test_support::OrderWorld;
+use pkcs8::pkcs5::{pbes2, scrypt};
+use pkcs8::{LineEnding, PrivateKeyInfoRef, SecretDocument};
 use serde::Deserialize;
 
 /// Gives each site its own directory.
@@ -72,6 +74,15 @@ impl Workstation {
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.dir.join(name)
+    }
+
+    /// Puts the owner's key under a passphrase, at the lowest cost.
+    pub(crate) fn encrypt_key(&self, passphrase: &str) {
+        let (_, der) = SecretDocument::from_pem(&self.read("owner.key")).unwrap();
+        let cost = scrypt::Params::new(4, 8, 1).unwrap();
+        let params = pbes2::Parameters::generate_scrypt_aes256cbc(cost, &[1; 16], [2; 16]).unwrap();
+        let sealed = PrivateKeyInfoRef::try_from(der.as_bytes()).unwrap().encrypt_with_params(params, passphrase);
+        self.write("owner.key", &sealed.unwrap().to_pem("ENCRYPTED PRIVATE KEY", LineEnding::LF).unwrap(), 0o600);
     }
 
     pub(crate) fn write(&self, name: &str, text: &str, mode: u32) {

@@ -122,7 +122,7 @@ fn runtime_is_installed_and_checked_on_a_real_node() {
         let server = &fleet.servers["web-1"];
         sh(server, "echo 1 | tee /etc/lucia-test-sample /etc/lucia-test-heartbeat; systemctl restart lucia-node-agent");
         check_installation(fleet, server);
-            check_stopped_docker(fleet, server);
-            check_nvidia(fleet, server);
+        check_stopped_docker(fleet, server);
+        check_nvidia(fleet, server);
     });
 }

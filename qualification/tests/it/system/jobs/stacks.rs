@@ -306,17 +306,17 @@ fn stack_is_deployed_rolled_back_and_removed() {
     on_both_suites("stacks", 1, |fleet| {
         let server = &fleet.servers["web-1"];
         prepare_node(fleet, server);
-            check_first_deploy(fleet, server);
-            check_malformed_env(fleet, server);
-            check_rollbacks(fleet, server);
-            check_restore_rolls_nothing_back(fleet, server);
-            check_update(fleet, server);
-            check_stop_and_start(fleet, server);
-            check_failures_that_look_healthy(fleet, server);
-            check_damaged_record(fleet, server);
-            check_missed_deploys(fleet, server);
-            check_silent_agent(fleet, server);
-            check_removal(fleet, server);
+        check_first_deploy(fleet, server);
+        check_malformed_env(fleet, server);
+        check_rollbacks(fleet, server);
+        check_restore_rolls_nothing_back(fleet, server);
+        check_update(fleet, server);
+        check_stop_and_start(fleet, server);
+        check_failures_that_look_healthy(fleet, server);
+        check_damaged_record(fleet, server);
+        check_missed_deploys(fleet, server);
+        check_silent_agent(fleet, server);
+        check_removal(fleet, server);
     });
 }
 
