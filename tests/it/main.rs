@@ -42,7 +42,7 @@ mod years;
 
 mod system {
     mod alone;
-    mod disks;
+    pub(crate) mod disks;
     mod failover;
     mod killed_move;
     mod stacks;

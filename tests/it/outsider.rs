@@ -21,7 +21,7 @@ use lucia_proto::pki::csr;
 use lucia_proto::pki::key::Fingerprint;
 use lucia_proto::test_support::key;
 use lucia_tests::hostile_controller::until;
-use lucia_tests::programs::{CONTROLLER_NAME, Running, Scratch, Site, run, run_within};
+use lucia_tests::programs::{CONTROLLER_NAME, Running, Scratch, Site, run_within};
 use lucia_tests::sim::{Dialer, Failure, SimNode};
 use nix::sys::signal::Signal;
 use serde_json::Value;

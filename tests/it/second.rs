@@ -1,10 +1,8 @@
 //! The built programs over TLS on loopback, called by a second implementation of the protocol (`lucia_tests::sim`).
 //!
 //! One short story in real time. It checks what the benchmarks rely on, and that the other stories do not depend on
-//! their test seams. `cargo test -p lucia-tests` alone builds no programs, so it uses those beside the test binary,
-//! which `make test` builds first.
+//! their test seams.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use lucia_proto::base::code::{Code, ErrorBody};
@@ -12,6 +10,8 @@ use lucia_proto::calls::Endpoint;
 use lucia_proto::node::report::Proof;
 use lucia_tests::programs::{CONTROLLER_NAME, Site};
 use lucia_tests::sim::{Dialer, SimNode, SimResponse};
+
+use crate::real_programs::programs_dir;
 
 fn code(answer: &SimResponse) -> Option<Code> {
     serde_json::from_slice::<ErrorBody>(&answer.body).ok().map(|body| body.error.code)

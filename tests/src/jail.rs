@@ -12,7 +12,7 @@ use std::thread;
 
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
-use nix::unistd::{Uid, chdir, chroot};
+use nix::unistd::{chdir, chroot};
 
 use crate::programs::Running;
 use crate::sim::Failure;

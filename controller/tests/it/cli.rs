@@ -38,9 +38,9 @@ fn run(args: &[&str]) -> Output {
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-struct Scratch(PathBuf);
+struct StateDir(PathBuf);
 
-impl Scratch {
+impl StateDir {
     fn new() -> Self {
         let dir = Self(nix::unistd::mkdtemp(&std::env::temp_dir().join("lucia-cli-XXXXXX")).unwrap());
         let root = TestCa::new(UnixTime::from_secs(1_795_982_400)).root_pem();
@@ -59,7 +59,7 @@ impl Scratch {
     }
 }
 
-impl Drop for Scratch {
+impl Drop for StateDir {
     fn drop(&mut self) {
         let _ = std::fs::remove_dir_all(&self.0);
     }
@@ -110,7 +110,7 @@ fn wait_for(path: &Path) -> String {
 
 #[test]
 fn exit_codes_distinguish_failures() {
-    let dir = Scratch::new();
+    let dir = StateDir::new();
     let settings = dir.file("controller.toml");
     std::fs::write(dir.0.join("wrong.toml"), "no-such-setting = 1\n").unwrap();
     let rootless = "names = [\"controller.test\"]\nroot-file = \"/nowhere/root.pem\"\n";
@@ -145,7 +145,7 @@ fn exit_codes_distinguish_failures() {
 
 #[test]
 fn starts_notifies_systemd_and_stops_cleanly_on_sigterm() {
-    let dir = Scratch::new();
+    let dir = StateDir::new();
     let socket = UnixDatagram::bind(dir.0.join("notify")).unwrap();
     socket.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
     let ready = dir.file("ready");
@@ -212,7 +212,7 @@ fn starts_notifies_systemd_and_stops_cleanly_on_sigterm() {
 
 #[test]
 fn signal_during_the_start_is_not_lost() {
-    let dir = Scratch::new();
+    let dir = StateDir::new();
     // The controller blocks on this pipe, with its signal handlers installed, until the test reads it.
     let ready = dir.0.join("ready");
     nix::unistd::mkfifo(&ready, nix::sys::stat::Mode::S_IRWXU).unwrap();
@@ -230,7 +230,7 @@ fn signal_during_the_start_is_not_lost() {
 
 #[test]
 fn unwritable_log_is_not_fatal() {
-    let dir = Scratch::new();
+    let dir = StateDir::new();
     let ready = dir.file("ready");
     let full = || std::fs::OpenOptions::new().write(true).open("/dev/full").unwrap();
     let child = program()

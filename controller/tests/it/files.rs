@@ -16,7 +16,7 @@ use serde_json::json;
 
 use crate::machine::Machine;
 use crate::owners::{call, publish_roster};
-use crate::site::{Site, exchange, request};
+use crate::site::{Site, request};
 use crate::slow::wait_until;
 
 pub(crate) fn download(site: &Site, node: &Machine, order: OrderId, content: &[u8], offset: u64) -> Vec<u8> {

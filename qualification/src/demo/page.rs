@@ -36,7 +36,7 @@ const DONE: &str = "Done.";
 ///
 /// # Errors
 /// Returns what is missing, and how to fix it.
-pub fn check_browser() -> Result<(), MissingPrerequisite> {
+pub(super) fn check_browser() -> Result<(), MissingPrerequisite> {
     let hint = || "make setup".to_owned();
     lucia_browser::check_installed()
         .map_err(|missing| MissingPrerequisite { what: missing.to_string(), hint: hint() })?;

@@ -10,7 +10,7 @@ use lucia_proto::pki::bundle::SignedBundle;
 use lucia_proto::test_support::soak::rounds;
 use lucia_proto::test_support::{TestOwner, key};
 use lucia_tests::backup::Operator;
-use lucia_tests::postgres::{PostgresServer, installed_programs};
+use lucia_tests::postgres::PostgresServer;
 use lucia_tests::programs::{CONTROLLER_NAME, Running, Site, run};
 use lucia_tests::sim::{Dialer, SimNode};
 use serde_json::Value;

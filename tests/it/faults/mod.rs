@@ -10,9 +10,9 @@ mod lockout;
 mod points;
 mod pressure;
 mod races;
-mod takeover;
+pub(crate) mod takeover;
 mod time;
-mod walk;
+pub(crate) mod walk;
 
 /// An SSH key that a node accepts.
 pub(crate) const SSH_KEY: &str =

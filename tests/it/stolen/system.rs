@@ -23,7 +23,7 @@ use lucia_proto::pki::key::VerificationCode;
 use lucia_proto::test_support::TestNode;
 use lucia_proto::test_support::soak::rounds;
 use lucia_tests::hostile_controller::{StolenDisk, Thief, until};
-use lucia_tests::jail::{self, Jail};
+use lucia_tests::jail::Jail;
 use lucia_tests::programs::Running;
 use serde_json::{Value, json};
 

@@ -67,7 +67,7 @@ impl Site {
         node
     }
 
-    fn json(&self, args: &[&str]) -> serde_json::Value {
+    pub(crate) fn json(&self, args: &[&str]) -> serde_json::Value {
         serde_json::from_str(&self.run(args).out).unwrap()
     }
 

@@ -40,7 +40,7 @@ fn full_fingerprint(key: &PrivateKey) -> String {
 }
 
 impl Site {
-    fn approve(&self, who: &TestOwner, more: &[&str]) -> RunOutput {
+    fn approve_with(&self, who: &TestOwner, more: &[&str]) -> RunOutput {
         self.controller.apply(who);
         let (code, whole) = (code(&who.key), full_fingerprint(&who.key));
         self.run(&[&["owner", "approve", &code, "--fingerprint", &whole][..], more].concat())
@@ -48,12 +48,8 @@ impl Site {
 
     fn with_owner() -> Self {
         let site = Self::new("");
-        site.assert_rosters(1, &site.approve(&alice(), &[]));
+        site.assert_rosters(1, &site.approve_with(&alice(), &[]));
         site
-    }
-
-    fn json(&self, args: &[&str]) -> serde_json::Value {
-        serde_json::from_str(&self.run(args).out).unwrap()
     }
 
     /// The command was carried out, and this many rosters were signed.
@@ -68,14 +64,14 @@ impl Site {
 fn additional_key_acts_for_same_person_until_revoked() {
     let mut site = Site::with_owner();
     // Refused without the option, and under another name.
-    site.approve(&laptop(), &[]).expect(1, "--for alice");
-    site.approve(&laptop(), &["--for", "bob"]).expect(1, "owner list");
-    site.approve(&bob(), &["--for", "alice"]).expect(1, "--name alice");
-    site.approve(&laptop(), &["--for", "alice", "--role", "viewer"]).expect(64, "--role");
+    site.approve_with(&laptop(), &[]).expect(1, "--for alice");
+    site.approve_with(&laptop(), &["--for", "bob"]).expect(1, "owner list");
+    site.approve_with(&bob(), &["--for", "alice"]).expect(1, "--name alice");
+    site.approve_with(&laptop(), &["--for", "alice", "--role", "viewer"]).expect(64, "--role");
     assert_eq!(site.count_rosters(), 1);
     // The second time, it is already there.
     for _ in 0..2 {
-        site.assert_rosters(2, &site.approve(&laptop(), &["--for", "alice"]));
+        site.assert_rosters(2, &site.approve_with(&laptop(), &["--for", "alice"]));
     }
     let list = site.run(&["owner", "list"]);
     for key in [&alice().key, &laptop().key] {
@@ -114,7 +110,7 @@ fn additional_key_acts_for_same_person_until_revoked() {
     site.assert_rosters(5, &site.run_with_input(&args, "alice\n"));
     let last = ["owner", "remove", "alice", "--yes", "--key", &code(&alice().key)];
     site.run(&last).expect(1, "owner remove alice");
-    site.approve(&laptop(), &["--for", "alice"]).expect(1, "--context");
+    site.approve_with(&laptop(), &["--for", "alice"]).expect(1, "--context");
     let id = site.controller.submit_order(&both(&site, &TestNode::new(2), &[&laptop()], 3));
     site.once().expect_counts(0, &[("ordersRefused", 1)]);
     assert_eq!(refused(&site, id), Some(OrderCode::KeyUnknown));
@@ -123,9 +119,9 @@ fn additional_key_acts_for_same_person_until_revoked() {
     site.controller.apply(&bob());
     let third = TestOwner { key: key(46), ..laptop() };
     let third = TestOwner { id: owner::OwnerId::from_first_key(&third.key.public().fingerprint()), ..third };
-    site.assert_rosters(6, &site.approve(&third, &["--for", "alice"]));
+    site.assert_rosters(6, &site.approve_with(&third, &["--for", "alice"]));
     site.assert_rosters(7, &site.run(&["owner", "remove", "alice", "--yes", "--last"]));
-    site.approve(&third, &[]).expect(1, "--context");
+    site.approve_with(&third, &[]).expect(1, "--context");
     assert_eq!(site.count_rosters(), 7);
 }
 
@@ -142,9 +138,9 @@ fn keys_per_owner_are_limited() {
         }
     };
     for number in 50..57 {
-        site.assert_rosters(u64::from(number) - 48, &site.approve(&further(number), &["--for", "alice"]));
+        site.assert_rosters(u64::from(number) - 48, &site.approve_with(&further(number), &["--for", "alice"]));
     }
-    site.approve(&further(57), &["--for", "alice"]).expect(1, "owner remove alice");
+    site.approve_with(&further(57), &["--for", "alice"]).expect(1, "owner remove alice");
     assert_eq!(site.count_rosters(), 8);
 }
 

@@ -103,7 +103,6 @@ impl FakeFleet {
             orders: (!orders.is_empty()).then_some(orders),
             extensions: Extensions::default(),
         };
-        let mut reply = serde_json::to_value(&reply).unwrap();
         FakeReply::Ok(json::to_string(&reply).unwrap())
     }
 }

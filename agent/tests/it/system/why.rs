@@ -1,7 +1,6 @@
 //! `why` and `status` with the real binary. The test sets up its own `/run` and `/var/lib` in a mount namespace, and
 //! locks the lease to simulate a running daemon.
 
-use std::path::Path;
 use std::process::{Command, Output};
 
 const AGENT: &str = env!("CARGO_BIN_EXE_lucia-node-agent");

@@ -4,7 +4,7 @@ use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt as _;
 
 use crate::server::{Caller, ScriptedController, refusal, respond_with, step};
-use crate::workstation::{Workstation, path_arg, program, refusal_code, roster_view, world};
+use crate::workstation::{Workstation, refusal_code, roster_view, world};
 
 #[test]
 fn owner_key_reads_when_a_session_is_refused() {

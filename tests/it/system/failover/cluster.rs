@@ -8,7 +8,7 @@ use std::time::Duration;
 use lucia_people::failover::FailoverView;
 use lucia_people::host_api::StatusView;
 use lucia_tests::hosts::{Host, enter_private_network};
-use lucia_tests::postgres::{PASSWORD, PostgresServer, installed_programs};
+use lucia_tests::postgres::{PASSWORD, PostgresServer};
 use lucia_tests::programs::{CONTROLLER_NAME, Running, Site, run_within};
 use lucia_tests::sim::{Dialer, Failure, SimNode};
 
@@ -80,7 +80,7 @@ impl Cluster {
                 "approve",
                 name,
                 "--fingerprint",
-                printed.split_whitespace().last()?,
+                printed.split_whitespace().last().unwrap(),
             ]);
             cluster.start_service(at);
             cluster.wait_for_active();

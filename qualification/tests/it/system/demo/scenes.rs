@@ -4,7 +4,6 @@ use lucia_proto::test_support::soak::rounds;
 use lucia_qualification::demo::scenes::{SCENES, Stage};
 use lucia_qualification::demo::timeline::Timeline;
 use lucia_qualification::packages::{self, Suite};
-use lucia_qualification::peers;
 use lucia_qualification::program::Program;
 use lucia_qualification::quickstart::answer_approval_prompts;
 use lucia_qualification::quickstart::{Lab, Quickstart, first_block};

@@ -6,7 +6,7 @@ use std::time::Duration;
 use lucia_qualification::guide::block_text;
 use lucia_qualification::node::Node;
 use lucia_qualification::packages::Suite;
-use lucia_qualification::peers::{self, API_KEY, PASSWORD, PeerProcess, Peers};
+use lucia_qualification::peers::{API_KEY, PASSWORD, PeerProcess, Peers};
 use lucia_qualification::quickstart::Quickstart;
 use lucia_qualification::wait::wait_every;
 use serde_json::json;

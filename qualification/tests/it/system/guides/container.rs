@@ -6,7 +6,7 @@ use std::path::Path;
 use lucia_qualification::backup::{fill_in_block, finish_review, reconnect, set_up_backups, start_review};
 use lucia_qualification::demo::scenes::restore::replace_host;
 use lucia_qualification::demo::timeline::Actor;
-use lucia_qualification::docker::{self, COMPOSE_PLUGIN, install_compose};
+use lucia_qualification::docker::{self, install_compose};
 use lucia_qualification::node::Node;
 use lucia_qualification::packages::{self, Suite};
 use lucia_qualification::program::Program;
@@ -87,7 +87,7 @@ fn compose_runs_the_controller_beside_a_host_worker() {
 
 fn power_cycle_site(fleet: &mut Quickstart) {
     fleet.site.power_cycle().unwrap();
-    lucia_qualification::docker::start(&fleet.site).unwrap();
+    docker::start(&fleet.site).unwrap();
     // A rebooted test machine has a new MAC address.
     for machine in [&fleet.laptop, &fleet.servers["web-1"]] {
         sh(machine, "ip neigh flush all");

@@ -3,17 +3,18 @@
 use std::fs;
 use std::time::Duration;
 
+use lucia_qualification::docker;
 use lucia_qualification::guide::block_text;
 use lucia_qualification::node::Node;
 use lucia_qualification::packages::Suite;
 use lucia_qualification::quickstart::{Lab, PASSPHRASE, Quickstart, SAMPLE_PACKAGES};
 use lucia_qualification::wait::wait_for;
 
+use super::people;
 use super::reader::{
     CODE, Chapter, add_settings, block, finish, follow_chapters, last_code, owner, read_code_and_fingerprint,
     remove_name_server, root, shorten_heartbeats,
 };
-use super::{docker, people};
 use crate::fleet::{after_the_readme, assert_exit, eventually, ok, sh};
 
 const POLICY: &str = "/etc/lucia/agent-policy.toml";

@@ -3,7 +3,7 @@
 use lucia_qualification::backup::{fill_in_block, finish_review, reconnect, set_up_backups, start_review};
 use lucia_qualification::demo::scenes::failover::kill_controller_during_rollout;
 use lucia_qualification::demo::timeline::Timeline;
-use lucia_qualification::failover::{DATABASE_ADDRESS, FailoverSite, STANDBY_ADDRESS, find_postgres};
+use lucia_qualification::failover::{DATABASE_ADDRESS, FailoverSite, STANDBY_ADDRESS};
 use lucia_qualification::guide::block_text;
 use lucia_qualification::node::Node;
 use lucia_qualification::packages::Suite;

@@ -4,7 +4,7 @@ use std::fs;
 
 use lucia_qualification::cloud_init;
 use lucia_qualification::guide::block_text;
-use lucia_qualification::node::{self, Node};
+use lucia_qualification::node::Node;
 use lucia_qualification::packages::Suite;
 use lucia_qualification::quickstart::{Lab, Quickstart, URL};
 

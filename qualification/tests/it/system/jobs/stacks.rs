@@ -287,7 +287,7 @@ fn check_removal(fleet: &Quickstart, server: &Node) {
     let deletion = order(fleet, "stack remove shop --node web-1 --delete-data", &[]);
     let start = order(fleet, "stack start shop --node web-1", &[]);
     eventually(server, &format!("lucia-node-agent status | grep {start}"));
-    lucia_qualification::docker::start(server).unwrap();
+    docker::start(server).unwrap();
     assert_ends(fleet, &deletion, "done 1", "started after");
 
     sh(

@@ -84,7 +84,6 @@ fn make_install_and_the_packages_lay_the_same_tree() {
 
 #[test]
 fn apt_installs_a_release_signed_with_the_given_key() {
-    let test = "apt_installs_a_release_signed_with_the_given_key";
     let versions = versions();
     let script = r#"version=$("$source/debian/version.sh")
         "$source/debian/version.sh" "v$version"

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::fleet::{AGENT, Fleet, NEWER, SITE_UNITS, Versions, running_version, sh, wait_for_heartbeat};
 use lucia_proto::base::limits::HEARTBEAT_INTERVAL;
 use lucia_proto::base::time::UnixTime;
 use lucia_qualification::network::Network;
@@ -12,6 +11,8 @@ use lucia_qualification::packages::Suite::{Bookworm, Trixie};
 use lucia_qualification::wait::wait_every;
 use lucia_qualification::workspace;
 
+use super::fleet::{AGENT, Fleet, NEWER, SITE_UNITS, Versions, running_version, sh, wait_for_heartbeat};
+use super::stories;
 use crate::common::Scratch;
 
 mod power;

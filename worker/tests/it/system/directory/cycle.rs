@@ -7,7 +7,7 @@ use lucia_proto::node::answer::AnswerPayload;
 use std::os::unix::fs::PermissionsExt;
 
 use super::now;
-use super::slapd::{self, ADMIN_PASSWORD};
+use super::slapd::{ADMIN_PASSWORD, Slapd};
 use crate::fixture::{FakeController, Scratch, secs};
 use lucia_proto::test_support::TestNode;
 use lucia_worker::config::{Config, Settings};

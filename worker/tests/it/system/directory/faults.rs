@@ -17,17 +17,17 @@ use lucia_worker::init::create_fleet;
 use zeroize::Zeroizing;
 
 use super::now;
-use super::slapd::{self, ADMIN_PASSWORD, Slapd};
+use super::slapd::{ADMIN_PASSWORD, Slapd};
 use crate::fixture::{FakeController, Scratch, secs};
 
-struct Site {
+struct DirectorySite {
     scratch: Scratch,
     controller: FakeController,
     config: Config,
     now: UnixTime,
 }
 
-impl Site {
+impl DirectorySite {
     /// A fleet with a directory that is prepared.
     fn start() -> (Self, Slapd) {
         let (now, scratch) = (now(), Scratch::new());
@@ -78,7 +78,7 @@ fn copy(from: &Path, to: &Path) {
 
 #[test]
 fn reader_missing_after_backup_restore_is_recreated() {
-    let (mut site, mut slapd) = Site::start();
+    let (mut site, mut slapd) = DirectorySite::start();
     let backup = Scratch::new();
     slapd.stop();
     copy(&slapd.database(), backup.path());
@@ -99,7 +99,7 @@ fn reader_missing_after_backup_restore_is_recreated() {
 
 #[test]
 fn a_full_directory_is_waited_out() {
-    let (mut site, slapd) = Site::start();
+    let (mut site, slapd) = DirectorySite::start();
     // Entries until there is no room for another one.
     let ldap = slapd.ldap();
     let filler: String = "x".repeat(30_000);
@@ -143,7 +143,7 @@ fn a_full_directory_is_waited_out() {
 
 #[test]
 fn crash_around_directory_write_leaves_one_working_reader() {
-    let (mut site, slapd) = Site::start();
+    let (mut site, slapd) = DirectorySite::start();
     let node = site.request_certificate(1);
     // Between the directory's write and the CA, after the CA, between receipt, ledger and answer.
     for nth in 0..12 {
@@ -168,7 +168,7 @@ fn crash_around_directory_write_leaves_one_working_reader() {
 
 #[test]
 fn reader_of_unanswered_node_is_deleted_on_removal() {
-    let (mut site, slapd) = Site::start();
+    let (mut site, slapd) = DirectorySite::start();
     let node = site.request_certificate(1);
     // Dead right after the directory was written.
     let plan = decide_with(
@@ -204,7 +204,7 @@ fn wait_for_exit(mut child: std::process::Child) -> Option<i32> {
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the real binary, to be killed")]
 fn killed_worker_leaves_one_reader_and_one_leaf() {
-    let (mut site, slapd) = Site::start();
+    let (mut site, slapd) = DirectorySite::start();
     let more = format!("admission = \"journal\"\n[directory]\nkind = \"ldap\"\nuri = {:?}", slapd.uri());
     let config = site.scratch.path().join("worker.toml");
     std::fs::write(&config, site.controller.settings(&site.scratch.path().join("worker"), &more)).unwrap();
