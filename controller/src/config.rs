@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_daemon::log::LogFormat;
-use lucia_people::sign_in::default_page_origin;
-use lucia_people::thresholds::Thresholds;
+use lucia_people::api::sign_in::default_page_origin;
+use lucia_people::api::thresholds::Thresholds;
 use lucia_proto::base::limits::{MACHINES_DEFAULT, MACHINES_MAX, TASKS_DEFAULT, TASKS_MAX};
 use lucia_proto::base::network::Network;
 use lucia_proto::owners::owner::PageOrigin;

@@ -9,8 +9,8 @@ pub(crate) mod nodes;
 
 use std::fmt::{Display, Write as _};
 
-use lucia_people::failover::{ControllerRole, FailoverView};
-use lucia_people::maintenance::MaintenanceView;
+use lucia_people::api::failover::{ControllerRole, FailoverView};
+use lucia_people::api::maintenance::MaintenanceView;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::time::UnixTime;
 

@@ -2,7 +2,7 @@
 //!
 //! Each row fully describes a call: request and response types, who may call, and the body limit. The controller routes
 //! by the rows, the agent and `luciactl` take their paths from them, and tests try every row as every actor. Calls made
-//! by people have their own table in `lucia_people::calls`.
+//! by people have their own table in `lucia_people::api::calls`.
 
 use std::fmt;
 use std::time::Duration;

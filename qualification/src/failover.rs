@@ -5,8 +5,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use lucia_people::failover::{ControllerRole, FailoverView};
-use lucia_people::host_api::StatusView;
+use lucia_people::api::failover::{ControllerRole, FailoverView};
+use lucia_people::api::host_api::StatusView;
 
 use crate::demo::timeline::{Actor, Timeline};
 use crate::guide::block_text;

@@ -6,7 +6,7 @@ use lucia_agent::host::state::StateDir;
 use lucia_agent::orders::job::signers::require_authorized;
 use lucia_agent::owners::policy::edit;
 use lucia_durable::crash_point::{StepFate, decide_with};
-use lucia_people::order_state::DraftState;
+use lucia_people::api::order_state::DraftState;
 use lucia_proto::calls::Endpoint;
 use lucia_proto::node::results::JobEnd;
 use lucia_proto::orders::{Body, Draft, ExecStop, OrderId, OrderKind, RestartService};

@@ -8,7 +8,7 @@ use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use futures_util::future::join_all;
 use lucia_agent::join::admission::TokenRefused;
 use lucia_durable::crash_point::crash_at;
-use lucia_people::host_api::ApproveForm;
+use lucia_people::api::host_api::ApproveForm;
 use lucia_proto::base::bounded::Version;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::time::Clock as _;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use lucia_agent::host::etc::EtcDir;
 use lucia_agent::keys::line::KeyLine;
 use lucia_agent::owners::policy::edit::update_local_accounts;
-use lucia_people::states::StateCondition::{Missing, Ordered, Unknown};
+use lucia_people::api::states::StateCondition::{Missing, Ordered, Unknown};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::time::{Clock as _, UnixTime};
 use lucia_proto::calls::Endpoint;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use lucia_agent::host::etc::EtcDir;
 use lucia_agent::owners::policy::edit::update_local_accounts;
-use lucia_people::order_state::DraftState;
+use lucia_people::api::order_state::DraftState;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::{CHALLENGE_LIFETIME, ROSTER_PAYLOAD_MAX};
 use lucia_proto::base::time::UnixTime;

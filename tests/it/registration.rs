@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use lucia_controller::parts::Requester;
 use lucia_durable::crash_point::crash_at;
-use lucia_people::announcements::{AnnouncementApproval, PlainTokenForm};
-use lucia_people::audit::AuditVia;
+use lucia_people::api::announcements::{AnnouncementApproval, PlainTokenForm};
+use lucia_people::api::audit::AuditVia;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;

@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use lucia_people::audit::{AuditActor, AuditEntry, append_entry};
+use lucia_people::api::audit::{AuditActor, AuditEntry, append_entry};
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::bounded::{PemText, Version};
 use lucia_proto::base::ids::{RequestId, TaskId};

@@ -34,7 +34,7 @@ use crate::queue::{Queue, blocking_directories, controller_can_move_queues};
 use crate::state_dir::orchestrator_cas;
 use crate::state_dir::{Identity, StateDir};
 use crate::survey::{Outlook, Survey, SurveyRow, ok_or_report, survey_queue};
-use lucia_people::alerts::site::{CA_WARNING, backup_finding, ca_findings};
+use lucia_people::api::alerts::site::{CA_WARNING, backup_finding, ca_findings};
 
 mod pending;
 

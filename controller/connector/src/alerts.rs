@@ -10,9 +10,9 @@ pub(crate) mod tracker;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use lucia_people::alerts::findings::AlertFinding;
-use lucia_people::alerts::kinds::AlertKind;
-use lucia_people::alerts::{
+use lucia_people::api::alerts::findings::AlertFinding;
+use lucia_people::api::alerts::kinds::AlertKind;
+use lucia_people::api::alerts::{
     Alert, ConnectorReport, DELIVERIES_MAX, Delivery, DeliveryState, NotificationKind, ReceiverName, TestRequest,
 };
 use lucia_proto::base::bounded::Text;

@@ -13,7 +13,7 @@ use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_daemon::log;
 use lucia_daemon::notify::Notifier;
 use lucia_daemon::process::disable_core_dumps_and_ptrace;
-use lucia_people::records::{NodeRecord, RecordKind};
+use lucia_people::api::records::{NodeRecord, RecordKind};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::text::{escape, pluralize};
 use nix::unistd::{User, geteuid, setgid, setgroups, setuid};

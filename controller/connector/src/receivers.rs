@@ -8,8 +8,8 @@ use http::Method;
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::request::Builder;
 use lucia_daemon::failure::Failure;
-use lucia_people::alerts::Notification;
-use lucia_people::alerts::kinds::Severity;
+use lucia_people::api::alerts::Notification;
+use lucia_people::api::alerts::kinds::Severity;
 use lucia_proto::base::time::UnixTime;
 use ring::hmac;
 

@@ -16,7 +16,7 @@ use std::fmt;
 use std::net::IpAddr;
 
 use lucia_daemon::failure::Failure;
-use lucia_people::records::{NodeRecord, RecordKind, RecordState};
+use lucia_people::api::records::{NodeRecord, RecordKind, RecordState};
 use lucia_proto::base::bounded::Text;
 use lucia_proto::base::ids::NodeId;
 use serde::{Deserialize, Serialize};

@@ -11,10 +11,10 @@ mod system;
 
 use std::net::IpAddr;
 
-use lucia_people::alerts::findings::AlertFinding;
-use lucia_people::alerts::kinds::AlertKind;
-use lucia_people::alerts::{Alert, AlertNode, Notification, NotificationKind};
-use lucia_people::connector::{FleetSnapshot, NodeSnapshot};
+use lucia_people::api::alerts::findings::AlertFinding;
+use lucia_people::api::alerts::kinds::AlertKind;
+use lucia_people::api::alerts::{Alert, AlertNode, Notification, NotificationKind};
+use lucia_people::api::connector::{FleetSnapshot, NodeSnapshot};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::network::Network;

@@ -7,7 +7,7 @@ use std::os::unix::fs::{PermissionsExt as _, chown};
 use std::path::Path;
 use std::process::Command;
 
-use lucia_people::token::TokenSecret;
+use lucia_people::api::token::TokenSecret;
 use lucia_proto::base::digest::Digest;
 use lucia_tests::programs::Scratch;
 use nix::unistd::{User, geteuid};

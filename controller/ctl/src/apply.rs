@@ -1,6 +1,6 @@
 //! Applying to join the roster, using the one call that carries its own proof.
 
-use lucia_people::owner_api::ApplicationReceipt;
+use lucia_people::api::owner_api::ApplicationReceipt;
 use lucia_proto::owners::application::Application;
 use lucia_proto::pki::key::VerificationCode;
 

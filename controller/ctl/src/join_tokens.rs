@@ -1,8 +1,8 @@
 //! The worker's list of join tokens, which the controller only relays.
 
-use lucia_people::announcements::PlainTokenView;
-use lucia_people::calls::PeopleCall;
-use lucia_people::join_tokens::{JoinTokensView, RefusedJoin, Unprovisioned};
+use lucia_people::api::announcements::PlainTokenView;
+use lucia_people::api::calls::PeopleCall;
+use lucia_people::api::join_tokens::{JoinTokensView, RefusedJoin, Unprovisioned};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::json;
 use lucia_proto::base::limits::{JSON_DEPTH_MAX, LIST_PAYLOAD_MAX, LISTED_JOIN_TOKENS_MAX};

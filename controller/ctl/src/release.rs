@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use lucia_people::agents::short_release_id;
+use lucia_people::api::agents::short_release_id;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::ORDER_FILE_MAX;
 use lucia_proto::base::text::{error_chain, escape, format_bytes};

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use lucia_people::calls::PeopleCall;
-use lucia_people::owner_api::RosterView;
+use lucia_people::api::calls::PeopleCall;
+use lucia_people::api::owner_api::RosterView;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::json;
 use lucia_proto::base::limits::{JSON_DEPTH_MAX, ROSTER_PAYLOAD_MAX};

@@ -7,8 +7,8 @@ pub(crate) mod prefix;
 use std::collections::{BTreeMap, BTreeSet};
 
 use clap::{Arg, ArgAction, Args};
-use lucia_people::host_api::NodeLine;
-use lucia_people::labels::{BadLabels, LabelSelector, Labels};
+use lucia_people::api::host_api::NodeLine;
+use lucia_people::api::labels::{BadLabels, LabelSelector, Labels};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::text::escape;
 use lucia_proto::orders::Draft;

@@ -1,6 +1,6 @@
 //! The enrollment worker's liveness, from `enrollment-responses/enrollment-worker.json`.
 
-use lucia_people::host_api::{Message, WorkerView};
+use lucia_people::api::host_api::{Message, WorkerView};
 use lucia_proto::base::code::Code;
 use lucia_proto::base::limits::WORKER_STATUS_MAX;
 use lucia_proto::base::time::UnixTime;

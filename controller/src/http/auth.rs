@@ -4,10 +4,10 @@ use std::net::IpAddr;
 
 use http::request::Parts;
 use http::{HeaderMap, Method, header};
-use lucia_people::audit::AuditVia;
-use lucia_people::calls::{MemberAccess, PeopleCall, ReadOnlyRule, RequiredCredential, on};
-use lucia_people::read_only::ReadScope;
-use lucia_people::sign_in::SESSION_COOKIE;
+use lucia_people::api::audit::AuditVia;
+use lucia_people::api::calls::{MemberAccess, PeopleCall, ReadOnlyRule, RequiredCredential, on};
+use lucia_people::api::read_only::ReadScope;
+use lucia_people::api::sign_in::SESSION_COOKIE;
 use lucia_proto::base::code::Code;
 use lucia_proto::owners::owner::PageOrigin;
 use lucia_proto::owners::owner_proof::{Method as ProofMethod, OWNER_PROOF_HEADER};

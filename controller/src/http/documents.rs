@@ -3,15 +3,15 @@
 use std::num::NonZeroU16;
 use std::time::Duration;
 
-use lucia_people::audit::AuditVia;
+use lucia_people::api::audit::AuditVia;
+use lucia_people::api::host_api::{EVENTS_PER_ANSWER_MAX, EventLine, NodeLine};
+use lucia_people::api::join_tokens::sort_for_display;
+use lucia_people::api::order_state::DraftState;
+use lucia_people::api::owner_api::DraftLine;
+use lucia_people::api::stacks::NodeStacks;
+use lucia_people::api::states::NodeStates;
 use lucia_people::diagnosis::Diagnosis;
-use lucia_people::host_api::{EVENTS_PER_ANSWER_MAX, EventLine, NodeLine};
-use lucia_people::join_tokens::sort_for_display;
-use lucia_people::name_order::natural_sort_key;
-use lucia_people::order_state::DraftState;
-use lucia_people::owner_api::DraftLine;
-use lucia_people::stacks::NodeStacks;
-use lucia_people::states::NodeStates;
+use lucia_people::text::name_order::natural_sort_key;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::{NODES_PER_ANSWER_MAX, ORDER_FILE_MAX};

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use http::{HeaderMap, Response, StatusCode};
 use hyper::body::Bytes;
-use lucia_people::audit::AuditVia;
+use lucia_people::api::audit::AuditVia;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::time::UnixTime;
 use serde::Serialize;

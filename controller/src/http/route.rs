@@ -5,9 +5,9 @@
 
 use std::fmt;
 
-use lucia_people::calls::{Access, MemberAccess, PeopleCall};
-use lucia_people::host_api::HOST_ANSWER_MAX;
-use lucia_people::scripts::ScriptName;
+use lucia_people::api::calls::{Access, MemberAccess, PeopleCall};
+use lucia_people::api::host_api::HOST_ANSWER_MAX;
+use lucia_people::api::scripts::ScriptName;
 use lucia_proto::base::challenge::Scope;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::calls::{Caller, Delivery, Endpoint, QueryParam};

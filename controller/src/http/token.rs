@@ -6,7 +6,7 @@
 use std::net::IpAddr;
 
 use http::{HeaderMap, header};
-use lucia_people::calls::MemberAccess;
+use lucia_people::api::calls::MemberAccess;
 use lucia_proto::base::code::Code;
 use lucia_proto::owners::owner_proof::OWNER_PROOF_HEADER;
 
@@ -52,8 +52,8 @@ pub(super) fn authorize(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use lucia_people::calls::PeopleCall;
-    use lucia_people::token::TokenScope;
+    use lucia_people::api::calls::PeopleCall;
+    use lucia_people::api::token::TokenScope;
 
     #[test]
     fn tokens_reach_only_impersonal_read_only_calls() {

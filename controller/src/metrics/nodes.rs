@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::fmt::{Display, Write as _};
 
-use lucia_people::alerts::findings::AlertFinding;
-use lucia_people::connector::NodeSnapshot;
+use lucia_people::api::alerts::findings::AlertFinding;
+use lucia_people::api::connector::NodeSnapshot;
 use lucia_proto::node::liveness::Liveness;
 
 use crate::parts::{FleetReadings, ServerRow};

@@ -1,11 +1,11 @@
 //! Open alerts, receivers, mutes, deliveries, and the records in DNS and DHCP.
 
 use askama::Template;
-use lucia_people::alerts::kinds::Severity;
-use lucia_people::alerts::{AlertsView, DeliveryState};
-use lucia_people::display::actor_display_name;
-use lucia_people::host_api::NodeLine;
-use lucia_people::records::{NodeRecord, RecordKind, RecordState, RecordsReport};
+use lucia_people::api::alerts::kinds::Severity;
+use lucia_people::api::alerts::{AlertsView, DeliveryState};
+use lucia_people::api::host_api::NodeLine;
+use lucia_people::api::records::{NodeRecord, RecordKind, RecordState, RecordsReport};
+use lucia_people::text::display::actor_display_name;
 use lucia_proto::base::text::escape;
 
 use super::{PageContext, Tone};

@@ -4,8 +4,8 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use askama::Template;
-use lucia_people::audit::{AuditActor, AuditEntry, AuditVia};
-use lucia_people::display::{describe_call_refusal, describe_order_refusal};
+use lucia_people::api::audit::{AuditActor, AuditEntry, AuditVia};
+use lucia_people::text::display::{describe_call_refusal, describe_order_refusal};
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::text::{escape, pluralize};
 use lucia_proto::node::results::JobEnd;

@@ -3,9 +3,9 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use lucia_people::history::{HistoryPoint, HistoryView};
-use lucia_people::host_api::Sample;
-use lucia_people::usage_text::{HistorySeries, SERIES};
+use lucia_people::api::history::{HistoryPoint, HistoryView};
+use lucia_people::api::host_api::Sample;
+use lucia_people::text::usage_text::{HistorySeries, SERIES};
 use lucia_proto::base::limits::{HEARTBEAT_FRESH, SAMPLES_AGE_MAX};
 use lucia_proto::base::time::UnixTime;
 

@@ -1,7 +1,7 @@
 //! What an owner can do about a finding without leaving the page.
 
 use lucia_people::diagnosis::Finding;
-use lucia_people::disks::ignore_label;
+use lucia_people::diagnosis::disks::ignore_label;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::node::usage::MORE_DISKS;
 

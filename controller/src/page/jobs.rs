@@ -3,15 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use askama::Template;
-use lucia_people::agents::AgentLine;
-use lucia_people::display::actor_display_name;
-use lucia_people::host_api::NodeLine;
-use lucia_people::jobs::{NodeProgress, ProgressView, WaitReason};
-use lucia_people::labels::Labels;
-use lucia_people::order_state::NodeStage;
-use lucia_people::scripts::ScriptLine;
-use lucia_people::update_text::{UpdateSections, install_result_sections};
-use lucia_people::waves::{RolloutView, WaveState, WaveView};
+use lucia_people::api::agents::AgentLine;
+use lucia_people::api::host_api::NodeLine;
+use lucia_people::api::jobs::{NodeProgress, ProgressView, WaitReason};
+use lucia_people::api::labels::Labels;
+use lucia_people::api::order_state::NodeStage;
+use lucia_people::api::scripts::ScriptLine;
+use lucia_people::api::waves::{RolloutView, WaveState, WaveView};
+use lucia_people::text::display::actor_display_name;
+use lucia_people::text::update_text::{UpdateSections, install_result_sections};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::{
     ORDER_NODES_MAX, SCRIPT_MAX, SCRIPT_MEMORY_DEFAULT_MIB, SCRIPT_MEMORY_MIB, SCRIPT_SECONDS_MAX,

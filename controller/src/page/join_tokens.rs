@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use askama::Template;
-use lucia_people::announcements::PlainTokenView;
-use lucia_people::join_tokens::{RefusedJoin, Unprovisioned};
+use lucia_people::api::announcements::PlainTokenView;
+use lucia_people::api::join_tokens::{RefusedJoin, Unprovisioned};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::orders::join_tokens::{JoinTokenState, ListedJoinToken};

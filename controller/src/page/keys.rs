@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use askama::Template;
-use lucia_people::labels::LabelsView;
-use lucia_people::states::{NodeStates, StateCondition, StateGroup, group_lines};
+use lucia_people::api::labels::LabelsView;
+use lucia_people::api::states::{NodeStates, StateCondition, StateGroup, group_lines};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::text::escape;
 use lucia_proto::orders::ssh_key::{BadSshKey, SshKeyKind};

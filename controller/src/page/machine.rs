@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use askama::Template;
+use lucia_people::api::host_api::{ERASE, MachineView};
+use lucia_people::api::order_state::DraftState;
+use lucia_people::api::owner_api::DraftLine;
 use lucia_people::diagnosis::NextStep;
-use lucia_people::host_api::{ERASE, MachineView};
-use lucia_people::order_state::DraftState;
-use lucia_people::owner_api::DraftLine;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::text::{escape, format_bytes};
 use lucia_proto::node::phase::MachinePhase;

@@ -26,7 +26,7 @@ mod updates;
 mod words;
 
 use askama::Template;
-use lucia_people::order_state::{DraftState, JobVerdict, NodeStage};
+use lucia_people::api::order_state::{DraftState, JobVerdict, NodeStage};
 use lucia_proto::base::code::Code;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::time::UnixTime;

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use askama::Template;
-use lucia_people::display::actor_display_name;
-use lucia_people::name_order::natural_sort_key;
-use lucia_people::order_state::DraftState;
-use lucia_people::owner_api::DraftLine;
+use lucia_people::api::order_state::DraftState;
+use lucia_people::api::owner_api::DraftLine;
+use lucia_people::text::display::actor_display_name;
+use lucia_people::text::name_order::natural_sort_key;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::text::escape;
 use lucia_proto::orders::OrderKind;

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use askama::Template;
-use lucia_people::display::{actor_display_name, describe_order_refusal, describe_refusal_fix};
-use lucia_people::jobs::is_body_owner_only;
-use lucia_people::name_order::natural_sort_key;
-use lucia_people::order_state::{DraftState, NodeStage};
-use lucia_people::owner_api::{DraftLine, RemovedNode};
-use lucia_people::waves::{RolloutRetry, WaveState};
+use lucia_people::api::jobs::is_body_owner_only;
+use lucia_people::api::order_state::{DraftState, NodeStage};
+use lucia_people::api::owner_api::{DraftLine, RemovedNode};
+use lucia_people::api::waves::{RolloutRetry, WaveState};
+use lucia_people::text::display::{actor_display_name, describe_order_refusal, describe_refusal_fix};
+use lucia_people::text::name_order::natural_sort_key;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::text::{escape, pluralize};

@@ -1,9 +1,9 @@
 //! Owners (the roster and its applicants) and Account (one person's passkeys, sessions and tokens).
 
 use askama::Template;
-use lucia_people::read_only::{ReadOnlyView, ReadScope};
-use lucia_people::sign_in::{PasskeyView, SessionView};
-use lucia_people::token::TokenView;
+use lucia_people::api::read_only::{ReadOnlyView, ReadScope};
+use lucia_people::api::sign_in::{PasskeyView, SessionView};
+use lucia_people::api::token::TokenView;
 use lucia_proto::base::text::escape;
 use lucia_proto::owners::owner::{KeyUse, Owner, OwnerKey, PageOrigin, Role, verification_code};
 use lucia_proto::owners::roster::Roster;

@@ -1,8 +1,8 @@
 //! The small documents: adding a server, signing in, and errors.
 
 use askama::Template;
-use lucia_people::announcements::AnnouncementView;
-use lucia_people::host_api::{NodeLine, OnboardingView};
+use lucia_people::api::announcements::AnnouncementView;
+use lucia_people::api::host_api::{NodeLine, OnboardingView};
 use lucia_proto::base::text::escape;
 
 use super::PageContext;

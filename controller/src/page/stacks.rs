@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use askama::Template;
-use lucia_people::owner_api::DraftLine;
-use lucia_people::stacks::{NodeStacks, StackGroup, group_stacks};
+use lucia_people::api::owner_api::DraftLine;
+use lucia_people::api::stacks::{NodeStacks, StackGroup, group_stacks};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::text::{escape, escape_bytes, format_bytes};
 use lucia_proto::pki::key::VerificationCode;

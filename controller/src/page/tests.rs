@@ -1,11 +1,11 @@
 //! Rendered documents: no text from a node becomes markup, nothing is inline, and everything is small.
 
-use lucia_people::audit::{AuditActor, AuditEntry, AuditVia};
+use lucia_people::api::audit::{AuditActor, AuditEntry, AuditVia};
+use lucia_people::api::host_api::{EventLine, MachineView, NodeLine, NodeView, OnboardingView, RenameStep, WorkerView};
+use lucia_people::api::order_state::DraftState;
+use lucia_people::api::owner_api::DraftLine;
+use lucia_people::api::sign_in::{PasskeyView, SessionView};
 use lucia_people::diagnosis::{Diagnosis, Finding};
-use lucia_people::host_api::{EventLine, MachineView, NodeLine, NodeView, OnboardingView, RenameStep, WorkerView};
-use lucia_people::order_state::DraftState;
-use lucia_people::owner_api::DraftLine;
-use lucia_people::sign_in::{PasskeyView, SessionView};
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::json;
 use lucia_proto::files::audit_chain::AuditChain;
@@ -89,7 +89,7 @@ fn onboarding(machines: Vec<MachineView>) -> OnboardingView {
         worker: WorkerView {
             ready: false,
             checked_at: None,
-            message: lucia_people::host_api::Message::from_str_lossy(HOSTILE),
+            message: lucia_people::api::host_api::Message::from_str_lossy(HOSTILE),
         },
         machines,
     }
@@ -236,7 +236,7 @@ fn roster() -> Roster {
 }
 
 /// The only node, with or without one key in each condition.
-fn node_states(has_keys: bool) -> lucia_people::states::NodeStates {
+fn node_states(has_keys: bool) -> lucia_people::api::states::NodeStates {
     let (id, text, at) = (node_line().node_id, serde_json::json!(label()), time(NOW - 20));
     let line = |condition: &str| {
         serde_json::json!({"condition": condition, "status": {
@@ -271,7 +271,7 @@ fn session() -> SessionView {
     ))
 }
 
-fn read_only() -> lucia_people::read_only::ReadOnlyView {
+fn read_only() -> lucia_people::api::read_only::ReadOnlyView {
     from_json(&format!(
         r#"{{"code":"1a2b-3c4d-5e6f","owner":"alice","scope":"with-logs","address":"192.0.2.8","since":"{0}",
         "usedAt":"{0}","expiresAt":"{1}"}}"#,
@@ -288,8 +288,8 @@ fn passkey() -> PasskeyView {
 fn audit_entry() -> AuditEntry {
     let node = Some(OrderWorld::new(time(NOW)).node.node_id);
     let note = AuditEntry { node, ..AuditEntry::new(time(NOW), AuditActor::Operator(0), AuditAction::WindowOpened) };
-    let line = lucia_people::audit::append_entry(&mut AuditChain::default(), note).unwrap();
-    lucia_people::audit::verify_next_line(&mut AuditChain::default(), line.as_bytes()).unwrap()
+    let line = lucia_people::api::audit::append_entry(&mut AuditChain::default(), note).unwrap();
+    lucia_people::api::audit::verify_next_line(&mut AuditChain::default(), line.as_bytes()).unwrap()
 }
 
 /// A refusal to an operator with a session of the page, and two more in the same minute.
@@ -519,7 +519,7 @@ fn rename_uses_an_order_if_the_agent_supports_it() {
 
 #[test]
 fn rename_is_offered_only_where_it_would_work() {
-    use lucia_people::host_api::RenameStep::{Heartbeat, Worker};
+    use lucia_people::api::host_api::RenameStep::{Heartbeat, Worker};
     for (frozen, step, offered) in [
         (false, None, Some("n2")),
         (true, None, None),

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use askama::Template;
-use lucia_people::history::HistoryView;
-use lucia_people::host_api::NodeLine;
-use lucia_people::labels::Labels;
-use lucia_people::owner_api::DraftLine;
-use lucia_people::update_text::describe_totals;
-use lucia_people::updates::UpdatesLine;
+use lucia_people::api::history::HistoryView;
+use lucia_people::api::host_api::NodeLine;
+use lucia_people::api::labels::Labels;
+use lucia_people::api::owner_api::DraftLine;
+use lucia_people::api::updates::UpdatesLine;
+use lucia_people::text::update_text::describe_totals;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::text::escape;
 

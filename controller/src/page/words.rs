@@ -1,6 +1,6 @@
 //! Numbers and times in words.
 
-use lucia_people::labels::Labels;
+use lucia_people::api::labels::Labels;
 pub(super) use lucia_proto::base::text::format_duration;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::pki::key::Fingerprint;

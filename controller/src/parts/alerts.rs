@@ -8,12 +8,12 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use lucia_daemon::random;
-use lucia_people::alerts::{
+use lucia_people::api::alerts::{
     AlertsView, CONNECTOR_FRESH, ConnectorReport, MUTE_MAX, Mute, MuteView, ReceiverName, TestRequest,
 };
-use lucia_people::name_order::natural_sort_key;
-use lucia_people::records::NodeRecord;
-use lucia_people::token::TokenSecret;
+use lucia_people::api::records::NodeRecord;
+use lucia_people::api::token::TokenSecret;
+use lucia_people::text::name_order::natural_sort_key;
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::bounded::{Label, Version};
 use lucia_proto::base::code::Code;

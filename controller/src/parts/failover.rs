@@ -4,9 +4,9 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use lucia_people::alerts::findings::{AlertFinding, failover_findings, unknown_failover_finding};
-use lucia_people::audit::{AuditActor, AuditEntry};
-use lucia_people::failover::{CONTROLLERS_MAX, ControllerRole, ControllerView, FailoverView, LostChangesView};
+use lucia_people::api::alerts::findings::{AlertFinding, failover_findings, unknown_failover_finding};
+use lucia_people::api::audit::{AuditActor, AuditEntry};
+use lucia_people::api::failover::{CONTROLLERS_MAX, ControllerRole, ControllerView, FailoverView, LostChangesView};
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::bounded::Version;
 use lucia_proto::base::names::Hostname;

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use lucia_daemon::failure::Failure;
-use lucia_people::history::HistoryView;
+use lucia_people::api::history::HistoryView;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::time::{Clock, UnixTime};
 

@@ -9,8 +9,8 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use lucia_people::host_api::ApproveForm;
-use lucia_people::join_tokens::{JoinTokensView, RefusedJoin};
+use lucia_people::api::host_api::ApproveForm;
+use lucia_people::api::join_tokens::{JoinTokensView, RefusedJoin};
 use lucia_proto::base::bounded::Version;
 use lucia_proto::base::challenge::Scope;
 use lucia_proto::base::code::Code;

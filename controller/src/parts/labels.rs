@@ -3,8 +3,8 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use lucia_people::labels::{Labels, LabelsForm, LabelsView, NodeLabels};
-use lucia_people::name_order::natural_sort_key;
+use lucia_people::api::labels::{Labels, LabelsForm, LabelsView, NodeLabels};
+use lucia_people::text::name_order::natural_sort_key;
 use lucia_proto::base::bounded::Version;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::files::journal::MachineRow;

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use lucia_people::maintenance::{MaintenanceView, OutdatedNodes};
+use lucia_people::api::maintenance::{MaintenanceView, OutdatedNodes};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::QUEUE_FILE_MAX;
 use lucia_proto::base::time::{Clock, UnixTime};

@@ -35,7 +35,7 @@ mod view;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use lucia_people::thresholds::Thresholds;
+use lucia_people::api::thresholds::Thresholds;
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::time::Clock;

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use lucia_people::join_tokens::{UNPROVISIONED_MAX, Unprovisioned};
+use lucia_people::api::join_tokens::{UNPROVISIONED_MAX, Unprovisioned};
 use lucia_proto::base::bounded::Version;
 use lucia_proto::base::challenge::Scope;
 use lucia_proto::base::code::Code;

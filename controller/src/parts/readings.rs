@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use lucia_people::failover::FailoverView;
-use lucia_people::host_api::CountersView;
-use lucia_people::maintenance::MaintenanceView;
+use lucia_people::api::failover::FailoverView;
+use lucia_people::api::host_api::CountersView;
+use lucia_people::api::maintenance::MaintenanceView;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::phase::MachinePhase;
 

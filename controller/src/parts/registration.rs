@@ -11,10 +11,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use lucia_people::announcements::{
+use lucia_people::api::announcements::{
     ANNOUNCEMENTS_MAX, AnnouncedText, AnnouncementApproval, AnnouncementView, WAITING_ANNOUNCEMENTS_MAX, first_label,
 };
-use lucia_people::host_api::ApproveForm;
+use lucia_people::api::host_api::ApproveForm;
 use lucia_proto::base::bounded::{Label, Text, Version};
 use lucia_proto::base::challenge::{Challenge, Scope};
 use lucia_proto::base::code::Code;

@@ -2,7 +2,9 @@
 
 use std::sync::{Arc, Mutex};
 
-use lucia_people::scripts::{AuditedScript, SCRIPTS_MAX, ScriptForm, ScriptLine, ScriptName, ScriptView, ScriptsView};
+use lucia_people::api::scripts::{
+    AuditedScript, SCRIPTS_MAX, ScriptForm, ScriptLine, ScriptName, ScriptView, ScriptsView,
+};
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::bounded::{Label, Version};
 use lucia_proto::base::code::Code;

@@ -1,16 +1,16 @@
 //! Views that combine several parts. No lock is held across parts.
 
-use lucia_people::alerts::findings::{
+use lucia_people::api::alerts::findings::{
     AlertFinding, FAILURE_SHOWN_FOR, diagnosis_findings, failed_jobs_by_node, notices, site_findings,
     undetermined_kinds,
 };
-use lucia_people::alerts::kinds::AlertKind;
-use lucia_people::connector::{FleetSnapshot, NodeSnapshot};
+use lucia_people::api::alerts::kinds::AlertKind;
+use lucia_people::api::connector::{FleetSnapshot, NodeSnapshot};
+use lucia_people::api::host_api::{Message, NodeLine, NodeView, NodesView, OnboardingView};
+use lucia_people::api::join_tokens::JoinTokensView;
+use lucia_people::api::thresholds::Thresholds;
+use lucia_people::diagnosis::disks::ignore_keys;
 use lucia_people::diagnosis::{Diagnosis, DiagnosisInput, refused_orders_by_node};
-use lucia_people::disks::ignore_keys;
-use lucia_people::host_api::{Message, NodeLine, NodeView, NodesView, OnboardingView};
-use lucia_people::join_tokens::JoinTokensView;
-use lucia_people::thresholds::Thresholds;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::Hostname;

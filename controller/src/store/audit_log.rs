@@ -1,10 +1,10 @@
-//! The table `audit`: who changed or ordered what, one line of `lucia_people::audit` in each row.
+//! The table `audit`: who changed or ordered what, one line of `lucia_people::api::audit` in each row.
 //!
 //! No line is ever deleted, or an attacker could erase entries by filling the log. `luciactl status` and the metrics
 //! report its size. A start verifies the lines since the last anchor, and `audit verify` all of them.
 
 use lucia_daemon::failure::{Failure, OrFailed as _};
-use lucia_people::audit::{AuditEntry, AuditError, NewerLine, append_entry, verify_next_line};
+use lucia_people::api::audit::{AuditEntry, AuditError, NewerLine, append_entry, verify_next_line};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::AUDIT_LINE_MAX;
 use lucia_proto::files::audit_chain::AuditChain;

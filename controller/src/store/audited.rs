@@ -7,7 +7,7 @@ use std::cell::RefCell;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use lucia_daemon::failure::Failure;
-use lucia_people::audit::AuditEntry;
+use lucia_people::api::audit::AuditEntry;
 
 use super::audit_log::{AuditLogError, AuditPosition, read_entries};
 use super::database::Database;

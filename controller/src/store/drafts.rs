@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use lucia_daemon::failure::{Cause, Failure};
-use lucia_people::waves::WaveRules;
+use lucia_people::api::waves::WaveRules;
 use lucia_proto::base::bounded::{Counted, Label, OutOfBounds};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::{DRAFT_ROW_MAX, DRAFTS_MAX, MESSAGE_MAX, ORDER_NODES_MAX};

@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use std::io::{BufRead, Read as _, Write as IoWrite};
 
 use lucia_daemon::failure::{Failure, OrFailed as _};
-use lucia_people::audit::{AuditActor, AuditEntry};
-use lucia_people::restore::{CredentialKind, ImportReport, RestoredCredential};
+use lucia_people::api::audit::{AuditActor, AuditEntry};
+use lucia_people::api::restore::{CredentialKind, ImportReport, RestoredCredential};
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;

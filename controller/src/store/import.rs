@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_durable::{AppendFile, DirError, DirRules, FileName, FileRules, PrivateDir};
-use lucia_people::audit::{AuditActor, AuditEntry, verify_next_line};
+use lucia_people::api::audit::{AuditActor, AuditEntry, verify_next_line};
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::ORDER_FILE_MAX;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::RangeInclusive;
 
-use lucia_people::history::HistoryPoint;
+use lucia_people::api::history::HistoryPoint;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::heartbeat::HeartbeatFields;
 use lucia_proto::node::usage::InterfaceUsage;

@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use lucia_people::host_api::Sample;
+use lucia_people::api::host_api::Sample;
 use lucia_proto::base::limits::{SAMPLES_AGE_MAX, SAMPLES_MAX};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::heartbeat::HeartbeatFields;

@@ -5,9 +5,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use lucia_daemon::failure::Failure;
-use lucia_people::announcements::{ANNOUNCEMENTS_MAX, AnnouncedText, AnnouncementApproval, PLAIN_TOKENS_MAX};
-use lucia_people::labels::Labels;
-use lucia_people::scripts::{SCRIPTS_MAX, ScriptName};
+use lucia_people::api::announcements::{ANNOUNCEMENTS_MAX, AnnouncedText, AnnouncementApproval, PLAIN_TOKENS_MAX};
+use lucia_people::api::labels::Labels;
+use lucia_people::api::scripts::{SCRIPTS_MAX, ScriptName};
 use lucia_proto::base::bounded::{Label, Version};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;

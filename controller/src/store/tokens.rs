@@ -5,7 +5,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use lucia_people::token::{TokenName, TokenScopes};
+use lucia_people::api::token::{TokenName, TokenScopes};
 use lucia_proto::base::bounded::Version;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::TOKENS_ROW_MAX;

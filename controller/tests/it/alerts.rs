@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use lucia_controller::http::Timeouts;
-use lucia_people::alerts::kinds::AlertKind;
-use lucia_people::alerts::{AlertsView, MuteView};
-use lucia_people::audit::AuditView;
-use lucia_people::calls::{Access, PeopleCall};
-use lucia_people::connector::FleetSnapshot;
-use lucia_people::token::TokenSecret;
+use lucia_people::api::alerts::kinds::AlertKind;
+use lucia_people::api::alerts::{AlertsView, MuteView};
+use lucia_people::api::audit::AuditView;
+use lucia_people::api::calls::{Access, PeopleCall};
+use lucia_people::api::connector::FleetSnapshot;
+use lucia_people::api::token::TokenSecret;
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::calls::Endpoint;

@@ -1,7 +1,7 @@
 //! Applications to become an owner, over the wire and on disk.
 
-use lucia_people::calls::PeopleCall;
-use lucia_people::owner_api::ApplicationReceipt;
+use lucia_people::api::calls::PeopleCall;
+use lucia_people::api::owner_api::ApplicationReceipt;
 use lucia_proto::base::json;
 use lucia_proto::base::limits::{APPLICATION_LIFETIME, APPLICATIONS_PER_SOURCE};
 use lucia_proto::files::owner_queue::ApplicationFile;

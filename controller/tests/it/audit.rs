@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use lucia_people::audit::{AuditActor, AuditView, verify_whole_log};
-use lucia_people::calls::PeopleCall;
+use lucia_people::api::audit::{AuditActor, AuditView, verify_whole_log};
+use lucia_people::api::calls::PeopleCall;
 use lucia_proto::base::code::Code;
 use nix::unistd::Uid;
 

@@ -3,7 +3,7 @@
 use std::os::unix::fs::PermissionsExt as _;
 
 use lucia_controller::http::Timeouts;
-use lucia_people::host_api::StatusView;
+use lucia_people::api::host_api::StatusView;
 use lucia_proto::base::bounded::{PemText, Version};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::node::enrollment::{EndpointAnswer, EndpointRequest};

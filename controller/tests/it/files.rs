@@ -4,8 +4,8 @@ use std::io::{Read as _, Write as _};
 use std::time::Duration;
 
 use lucia_controller::http::Timeouts;
-use lucia_people::calls::PeopleCall;
-use lucia_people::uploads::{CHUNK_MAX, UploadChunk, UploadView};
+use lucia_people::api::calls::PeopleCall;
+use lucia_people::api::uploads::{CHUNK_MAX, UploadChunk, UploadView};
 use lucia_proto::base::bytes::Base64;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::calls::Endpoint;

@@ -3,10 +3,10 @@
 use std::io::Write as _;
 
 use lucia_durable::crash_point::hold_at;
-use lucia_people::calls::PeopleCall;
-use lucia_people::jobs::{ProgressView, QueryForm, QueryView, ResultsView};
-use lucia_people::order_state::NodeStage;
-use lucia_people::read_only::ReadScope;
+use lucia_people::api::calls::PeopleCall;
+use lucia_people::api::jobs::{ProgressView, QueryForm, QueryView, ResultsView};
+use lucia_people::api::order_state::NodeStage;
+use lucia_people::api::read_only::ReadScope;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::StartId;
 use lucia_proto::calls::Endpoint;

@@ -8,8 +8,8 @@ use std::process::{Child, Command};
 use std::time::Duration;
 
 use lucia_controller::http::Timeouts;
-use lucia_people::audit::AuditView;
-use lucia_people::calls::PeopleCall;
+use lucia_people::api::audit::AuditView;
+use lucia_people::api::calls::PeopleCall;
 use lucia_proto::calls::Endpoint;
 use lucia_proto::node::report::Proof;
 use lucia_proto::test_support::OrderWorld;

@@ -1,6 +1,6 @@
 //! A machine's path from first contact to node, over the wire.
 
-use lucia_people::calls::PeopleCall;
+use lucia_people::api::calls::PeopleCall;
 use std::time::Duration;
 
 use lucia_daemon::clock::SystemClock;

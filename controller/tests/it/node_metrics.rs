@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use lucia_people::calls::PeopleCall;
+use lucia_people::api::calls::PeopleCall;
 use lucia_proto::calls::Endpoint;
 use lucia_proto::node::heartbeat::Heartbeat;
 use serde_json::json;

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock};
 
 use jsonschema::Validator;
-use lucia_people::calls::PeopleCall;
-use lucia_people::host_api::{NodeLine, NodesView};
+use lucia_people::api::calls::PeopleCall;
+use lucia_people::api::host_api::{NodeLine, NodesView};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::pki::key::VerificationCode;
 use serde_json::Value;
@@ -59,7 +59,7 @@ pub(crate) fn segment_matches(wanted: &str, found: &str) -> bool {
     match wanted {
         "{id}" => found.parse::<NodeId>().is_ok(),
         "{code}" => found.parse::<VerificationCode>().is_ok_and(|code| code.as_str() == found),
-        "{name}" => found.parse::<lucia_people::scripts::ScriptName>().is_ok(),
+        "{name}" => found.parse::<lucia_people::api::scripts::ScriptName>().is_ok(),
         _ => wanted == found,
     }
 }

@@ -3,10 +3,10 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use lucia_people::audit::{AuditActor, AuditVia};
-use lucia_people::calls::{Access, CallerView, PeopleCall};
-use lucia_people::owner_api::RosterView;
-use lucia_people::token::{CreatedToken, TokenScope, TokensView};
+use lucia_people::api::audit::{AuditActor, AuditVia};
+use lucia_people::api::calls::{Access, CallerView, PeopleCall};
+use lucia_people::api::owner_api::RosterView;
+use lucia_people::api::token::{CreatedToken, TokenScope, TokensView};
 use lucia_proto::base::challenge::Challenge;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::json;

@@ -1,8 +1,8 @@
 //! The page over the wire and in a real browser.
 
-use lucia_people::calls::PeopleCall;
-use lucia_people::host_api::OnboardingView;
-use lucia_people::sign_in::PasskeysView;
+use lucia_people::api::calls::PeopleCall;
+use lucia_people::api::host_api::OnboardingView;
+use lucia_people::api::sign_in::PasskeysView;
 use lucia_proto::base::json;
 use lucia_proto::calls::Endpoint;
 use lucia_proto::node::heartbeat::Heartbeat;

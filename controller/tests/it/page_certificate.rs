@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use lucia_controller::config::Config;
 use lucia_controller::http::Timeouts;
-use lucia_people::calls::PeopleCall;
+use lucia_people::api::calls::PeopleCall;
 use lucia_proto::test_support::{OrderWorld, key};
 use rustls::pki_types::CertificateDer;
 

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use lucia_people::calls::PeopleCall;
-use lucia_people::order_state::DraftState;
-use lucia_people::owner_api::DraftView;
-use lucia_people::sign_in::PasskeyForm;
-use lucia_people::waves::RolloutView;
+use lucia_people::api::calls::PeopleCall;
+use lucia_people::api::order_state::DraftState;
+use lucia_people::api::owner_api::DraftView;
+use lucia_people::api::sign_in::PasskeyForm;
+use lucia_people::api::waves::RolloutView;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::calls::Endpoint;
 use lucia_proto::node::agent;

@@ -1,11 +1,11 @@
 //! Orders on the page, in a real browser: drafted there, signed on an owner's machine and carried out by a node, with
 //! each step shown without a reload. SSH keys are managed by keyboard alone.
 
-use lucia_people::calls::PeopleCall;
+use lucia_people::api::calls::PeopleCall;
+use lucia_people::api::host_api::{NodeView, OnboardingView};
+use lucia_people::api::order_state::DraftState;
+use lucia_people::api::owner_api::{DraftView, DraftsView};
 use lucia_people::diagnosis::Diagnosis;
-use lucia_people::host_api::{NodeView, OnboardingView};
-use lucia_people::order_state::DraftState;
-use lucia_people::owner_api::{DraftView, DraftsView};
 use lucia_proto::base::json;
 use lucia_proto::calls::Endpoint;
 use lucia_proto::node::heartbeat::{Heartbeat, HeartbeatReply};

@@ -1,7 +1,7 @@
 //! The documents that show stacks and the files of a revision.
 
-use lucia_people::calls::PeopleCall;
-use lucia_people::uploads::UploadChunk;
+use lucia_people::api::calls::PeopleCall;
+use lucia_people::api::uploads::UploadChunk;
 use lucia_proto::base::bytes::Base64;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::orders::status::StatusReport;

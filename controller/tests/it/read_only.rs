@@ -4,10 +4,10 @@ use std::io::Write as _;
 use std::time::Duration;
 
 use lucia_controller::http::Timeouts;
-use lucia_people::audit::{AuditVia, AuditView};
-use lucia_people::calls::PeopleCall;
-use lucia_people::read_only::{ReadOnlyForm, ReadOnlyView, ReadScope};
-use lucia_people::sign_in::SessionsView;
+use lucia_people::api::audit::{AuditVia, AuditView};
+use lucia_people::api::calls::PeopleCall;
+use lucia_people::api::read_only::{ReadOnlyForm, ReadOnlyView, ReadScope};
+use lucia_people::api::sign_in::SessionsView;
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::SESSIONS_PER_OWNER_MAX;

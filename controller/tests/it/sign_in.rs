@@ -4,9 +4,9 @@ use std::io::Write as _;
 
 use lucia_controller::config::Config;
 use lucia_controller::store::{export_site, import_site};
-use lucia_people::audit::{AuditVia, AuditView};
-use lucia_people::calls::PeopleCall;
-use lucia_people::sign_in::{self, PasskeyForm, PasskeyReceipt, PasskeysView, SessionsView, SignIn, SignedIn};
+use lucia_people::api::audit::{AuditVia, AuditView};
+use lucia_people::api::calls::PeopleCall;
+use lucia_people::api::sign_in::{self, PasskeyForm, PasskeyReceipt, PasskeysView, SessionsView, SignIn, SignedIn};
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::bounded::KeyLabel;
 use lucia_proto::base::json;

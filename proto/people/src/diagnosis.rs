@@ -2,7 +2,9 @@
 //! the metrics all use [`Diagnosis::from_input`], so that they agree.
 
 mod clone_cause;
+pub mod disks;
 mod next_step;
+pub mod node_status;
 mod readiness;
 mod removed;
 mod renaming;
@@ -12,15 +14,15 @@ use std::fmt;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use crate::disks::{ignore_label, is_ignored, percent_used, watched_disks};
-use crate::display::describe_refusal_fix;
-use crate::host_api::{NodeLine, NodeOrderStatus, NodeView, Sample};
-use crate::order_state::NodeStage;
-use crate::owner_api::DraftLine;
-use crate::records::NodeRecord;
-use crate::stacks::StackProblem;
-use crate::states::StateLine;
-use crate::thresholds::Thresholds;
+use crate::api::host_api::{NodeLine, NodeOrderStatus, NodeView, Sample};
+use crate::api::order_state::NodeStage;
+use crate::api::owner_api::DraftLine;
+use crate::api::records::NodeRecord;
+use crate::api::stacks::StackProblem;
+use crate::api::states::StateLine;
+use crate::api::thresholds::Thresholds;
+use crate::diagnosis::disks::{ignore_label, is_ignored, percent_used, watched_disks};
+use crate::text::display::describe_refusal_fix;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::{LEAF_BACKDATE, LEAF_LIFETIME};
 use lucia_proto::base::names::Hostname;

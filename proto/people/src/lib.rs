@@ -6,42 +6,6 @@
 
 #![warn(missing_docs)]
 
-pub mod agents;
-pub mod alerts;
-pub mod announcements;
-pub mod audit;
-pub mod calls;
-pub mod connector;
+pub mod api;
 pub mod diagnosis;
-pub mod disks;
-pub mod display;
-pub mod failover;
-pub mod history;
-pub mod host_api;
-pub mod job_text;
-pub mod jobs;
-pub mod join_tokens;
-pub mod labels;
-pub mod maintenance;
-pub mod name_order;
-pub mod node_status;
-pub mod order_state;
-pub mod owner_api;
-pub mod read_only;
-pub mod records;
-pub mod restore;
-pub mod runtime;
-#[cfg(feature = "test-support")]
-mod schemas;
-pub mod scripts;
-pub mod sign_in;
-pub mod stacks;
-pub mod states;
-pub mod thresholds;
-pub mod token;
-pub mod update_text;
-pub mod updates;
-pub mod uploads;
-pub mod usage_text;
-mod wave_view;
-pub mod waves;
+pub mod text;

@@ -129,11 +129,11 @@ mod tests {
         ("lucia-owner-passkey-v1", "owners/application.rs"),
         ("lucia-owner-v1", "owners/owner_proof.rs"),
         ("lucia-roster-v1", "owners/roster.rs"),
-        ("lucia-sign-in-v1", "people/sign_in.rs"),
+        ("lucia-sign-in-v1", "people/api/sign_in.rs"),
     ];
     /// First lines of hashed or sealed text, which must not be mistaken for signed text either.
     const OTHERS: [(&str, &str); 2] =
-        [("lucia-reader-v1", "pki/sealed.rs"), ("lucia-sign-in-passkey-v1", "people/sign_in.rs")];
+        [("lucia-reader-v1", "pki/sealed.rs"), ("lucia-sign-in-passkey-v1", "people/api/sign_in.rs")];
 
     /// Collects every `"lucia-...-v<number>` outside test code.
     #[expect(clippy::disallowed_methods, reason = "a test looks through the sources")]

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-use lucia_people::host_api::{NodeView, NodesView, OnboardingView};
+use lucia_people::api::host_api::{NodeView, NodesView, OnboardingView};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::DiskId;
 use lucia_proto::base::text::pluralize;

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
-use lucia_people::host_api::NodeView;
+use lucia_people::api::host_api::NodeView;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::node::liveness::Liveness;
 use lucia_proto::pki::key::Fingerprint;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use lucia_people::token::TokenSecret;
+use lucia_people::api::token::TokenSecret;
 use lucia_proto::base::limits::HEARTBEAT_INTERVAL;
 use lucia_proto::node::interface::LocalInterface;
 use lucia_proto::pki::chain::Root;

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use lucia_people::stacks::NodeStacks;
+use lucia_people::api::stacks::NodeStacks;
 use lucia_proto::stacks::status::StackState;
 use lucia_qualification::demo::measure::read_agent_usage;
 use lucia_qualification::docker;

@@ -6,10 +6,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use lucia_durable::crash_point::{StepFate, decide_with};
-use lucia_people::announcements::PlainTokenForm;
-use lucia_people::labels::LabelsForm;
-use lucia_people::scripts::ScriptForm;
-use lucia_people::uploads::UploadChunk;
+use lucia_people::api::announcements::PlainTokenForm;
+use lucia_people::api::labels::LabelsForm;
+use lucia_people::api::scripts::ScriptForm;
+use lucia_people::api::uploads::UploadChunk;
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::bytes::Base64;
 use lucia_proto::base::digest::Digest;

@@ -7,7 +7,7 @@ mod system {
     mod moves;
 }
 
-use lucia_people::token::{CreatedToken, Days, TokenForm, TokenScope, TokenScopes};
+use lucia_people::api::token::{CreatedToken, Days, TokenForm, TokenScope, TokenScopes};
 use lucia_proto::test_support::TestOwner;
 
 use crate::world::{World, requester};

@@ -9,7 +9,7 @@ use std::time::Duration;
 use lucia_agent::host::status::AgentPhase;
 use lucia_controller::parts::Parts;
 use lucia_controller::store::{accept_database, diagnose_state};
-use lucia_people::host_api::Minutes;
+use lucia_people::api::host_api::Minutes;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::time::Clock;
 use lucia_proto::files::journal::{EventActor, Journal};

@@ -1,6 +1,6 @@
 //! Every attack on orders open to a stolen controller, and how the node and the worker refuse it.
 
-use lucia_people::sign_in;
+use lucia_people::api::sign_in;
 use lucia_proto::base::challenge::{Challenge, ChallengeId, Nonce};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;

@@ -11,7 +11,7 @@ use lucia_agent::host::root::Root;
 use lucia_agent::host::status::AgentPhase;
 use lucia_agent::keys::files::{KeyFiles, KeySyncReport};
 use lucia_durable::crash_point::{StepFate, decide_with};
-use lucia_people::host_api::Minutes;
+use lucia_people::api::host_api::Minutes;
 use lucia_proto::base::code::Code;
 use lucia_proto::files::journal::EventActor;
 use nix::mount::{MsFlags, mount};

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use lucia_controller::parts::Requester;
 use lucia_daemon::http::Connection;
-use lucia_people::calls::PeopleCall;
-use lucia_people::order_state::DraftState;
-use lucia_people::owner_api::DraftLine;
+use lucia_people::api::calls::PeopleCall;
+use lucia_people::api::order_state::DraftState;
+use lucia_people::api::owner_api::DraftLine;
 use lucia_proto::base::challenge::{Nonce, Scope};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
@@ -33,7 +33,7 @@ pub(crate) fn requester(owner: &TestOwner) -> Requester {
         id: owner.id.clone(),
         name: owner.name.parse().unwrap(),
         from: [10, 9, 9, 9].into(),
-        via: lucia_people::audit::AuditVia::Key,
+        via: lucia_people::api::audit::AuditVia::Key,
     }
 }
 

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use lucia_people::host_api::{ApproveForm, ERASE, KeepInstanceForm, Minutes};
+use lucia_people::api::host_api::{ApproveForm, ERASE, KeepInstanceForm, Minutes};
 use lucia_proto::base::ids::{NodeId, StartId};
 use lucia_proto::base::time::Clock as _;
 use lucia_proto::files::journal::EventActor;

@@ -1,6 +1,6 @@
 //! The audit: raw lines, and the same lines with a repaired chain.
 
-use lucia_people::audit::{AuditEntry, AuditView, verify_whole_log};
+use lucia_people::api::audit::{AuditEntry, AuditView, verify_whole_log};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::{ANSWER_MAX, AUDIT_LINE_MAX};
 use lucia_proto::files::audit_chain::AuditChain;
@@ -16,7 +16,7 @@ pub(super) fn run(input: &[u8]) {
     let mut lines = String::new();
     for line in input.split(|byte| *byte == b'\n') {
         let Some(entry) = parse_and_cross_check::<AuditEntry>(line, AUDIT_LINE_MAX) else { continue };
-        let Ok(line) = lucia_people::audit::append_entry(&mut chain, entry) else { continue };
+        let Ok(line) = lucia_people::api::audit::append_entry(&mut chain, entry) else { continue };
         lines += &line;
     }
     assert_eq!(verify_whole_log(lines.as_bytes(), Some(&chain)).unwrap(), chain, "{lines}");

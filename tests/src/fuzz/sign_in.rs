@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use lucia_people::sign_in::{PasskeyForm, SignIn};
+use lucia_people::api::sign_in::{PasskeyForm, SignIn};
 use lucia_proto::base::challenge::{ChallengeId, Nonce};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::{HOST_BODY_MAX, SIGN_IN_MAX};
@@ -57,7 +57,7 @@ fn id() -> ChallengeId {
 }
 
 fn expected_challenge() -> [u8; 32] {
-    lucia_people::sign_in::passkey_challenge(&id(), &nonce())
+    lucia_people::api::sign_in::passkey_challenge(&id(), &nonce())
 }
 
 fn sign_in(authenticator_data: Vec<u8>, client_data_json: &str) -> SignIn {
@@ -80,7 +80,7 @@ fn check_sign_in(sign_in: &SignIn) {
     assert!(order.check_signature(&signature, OrderKind::SshKey, &WORLD.roster).is_err(), "an order by a sign-in");
     let Ok(()) = sign_in.verify(&nonce(), PASSKEY.public(), &origin) else { return };
     let value: Value = serde_json::from_str(&sign_in.assertion.client_data_json).unwrap();
-    let challenge = lucia_people::sign_in::passkey_challenge(&sign_in.challenge_id, &nonce());
+    let challenge = lucia_people::api::sign_in::passkey_challenge(&sign_in.challenge_id, &nonce());
     let challenge = base64::Engine::encode(&base64::engine::general_purpose::URL_SAFE_NO_PAD, challenge);
     for (field, want) in [("type", "webauthn.get"), ("challenge", &challenge), ("origin", origin.as_str())] {
         assert_eq!(value[field].as_str(), Some(want), "{field}");

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use clap::Subcommand;
 use lucia_daemon::clock::now;
 use lucia_daemon::exit::Exit;
-use lucia_people::audit::AuditError;
+use lucia_people::api::audit::AuditError;
 use lucia_proto::base::limits::AUDIT_LINE_MAX;
 use lucia_proto::base::text::{escape, pluralize};
 use lucia_proto::files::audit_chain::AuditChain;
@@ -126,7 +126,7 @@ fn verify_chain(ledger: &Ledger, mut lines: impl BufRead) -> Result<VerifiedExpo
         if lines.by_ref().take(most).read_until(b'\n', &mut line)? == 0 {
             break;
         }
-        lucia_people::audit::verify_next_line(&mut so_far, &line).map_err(|error| damaged(&error))?;
+        lucia_people::api::audit::verify_next_line(&mut so_far, &line).map_err(|error| damaged(&error))?;
         while let Some(anchor) = anchors.next_if(|anchor| anchor.chain.entries <= so_far.entries) {
             if anchor.chain != so_far {
                 return Err(damaged(&AuditError::Chain { number: so_far.entries }));

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use clap::{Args, Subcommand};
 use lucia_daemon::clock::now;
 use lucia_daemon::exit::Exit;
-use lucia_people::name_order::natural_sort_key;
+use lucia_people::text::name_order::natural_sort_key;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::text::{escape, format_duration, pluralize};
 use lucia_proto::base::time::UnixTime;

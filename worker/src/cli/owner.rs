@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use clap::{Subcommand, ValueEnum};
 use lucia_daemon::clock::now;
 use lucia_daemon::exit::Exit;
-use lucia_people::display::trailing_hex_digits;
+use lucia_people::text::display::trailing_hex_digits;
 use lucia_proto::base::limits::OWNER_KEYS_MAX;
 use lucia_proto::base::text::escape;
 use lucia_proto::owners::owner::{self, KeyUse, Owner, OwnerId, OwnerKey, OwnerName, Role};

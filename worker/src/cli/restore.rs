@@ -13,7 +13,7 @@ use lucia_daemon::clock::now;
 use lucia_daemon::exit::Exit;
 use lucia_daemon::failure::Failure;
 use lucia_durable::{DirRules, FileTree, PrivateDir};
-use lucia_people::restore::ImportReport;
+use lucia_people::api::restore::ImportReport;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::text::{format_duration, pluralize};
 use lucia_proto::files::maintenance::NO_BACKUPS_SINCE_RESTORE;

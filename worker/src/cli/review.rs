@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use lucia_daemon::clock::now;
 use lucia_daemon::exit::Exit;
-use lucia_people::name_order::natural_sort_key;
+use lucia_people::text::name_order::natural_sort_key;
 use lucia_proto::base::text::{escape, pluralize};
 use lucia_proto::orders::OrderKind;
 use lucia_proto::owners::owner::{KeyUse, Owner};

@@ -16,7 +16,7 @@ use std::time::Duration;
 use lucia_daemon::dial::{Network as _, SystemNetwork};
 use lucia_daemon::exit::{CONFIG, Exit};
 use lucia_daemon::process::disable_core_dumps_and_ptrace;
-use lucia_people::display::join_command;
+use lucia_people::text::display::join_command;
 use nix::unistd::Uid;
 
 use self::host::SiteHost;

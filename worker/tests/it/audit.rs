@@ -1,7 +1,7 @@
 //! The real binary and the controller's audit log: listing anchors, verifying an export, and accepting a change.
 
 use expect_test::expect_file;
-use lucia_people::audit::{AuditActor, AuditEntry};
+use lucia_people::api::audit::{AuditActor, AuditEntry};
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::bounded::Version;
 use lucia_proto::files::audit_chain::AuditChain;
@@ -16,8 +16,9 @@ fn audit_entry(uid: u32) -> AuditEntry {
 /// An audit log with this many lines.
 fn audit_log(lines: u32, first: u32) -> (Vec<String>, AuditChain) {
     let mut chain = AuditChain::default();
-    let lines =
-        (0..lines).map(|n| lucia_people::audit::append_entry(&mut chain, audit_entry(first + n)).unwrap()).collect();
+    let lines = (0..lines)
+        .map(|n| lucia_people::api::audit::append_entry(&mut chain, audit_entry(first + n)).unwrap())
+        .collect();
     (lines, chain)
 }
 
@@ -47,7 +48,8 @@ fn truncated_or_rewritten_export_is_refused() {
     assert_eq!(status["audit"]["chain"]["entries"], 5);
     // More may have come since.
     let mut longer = chain;
-    let more = [lines.clone(), vec![lucia_people::audit::append_entry(&mut longer, audit_entry(9)).unwrap()]].concat();
+    let more =
+        [lines.clone(), vec![lucia_people::api::audit::append_entry(&mut longer, audit_entry(9)).unwrap()]].concat();
     for (name, lines, code, word) in [
         ("whole", lines.clone(), 0, "\"proven\": 5"),
         ("longer", more, 0, "\"proven\": 5"),

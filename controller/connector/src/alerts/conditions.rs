@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use lucia_daemon::clock::shortened_for_tests;
-use lucia_people::alerts::findings::AlertFinding;
-use lucia_people::alerts::kinds::{AlertKind, AlertName};
-use lucia_people::alerts::{Alert, AlertNode};
-use lucia_people::connector::{FleetSnapshot, NodeSnapshot};
+use lucia_people::api::alerts::findings::AlertFinding;
+use lucia_people::api::alerts::kinds::{AlertKind, AlertName};
+use lucia_people::api::alerts::{Alert, AlertNode};
+use lucia_people::api::connector::{FleetSnapshot, NodeSnapshot};
 use lucia_people::diagnosis::Finding;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::HEARTBEAT_FRESH;

@@ -4,9 +4,9 @@ use std::cmp::Reverse;
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-use lucia_people::alerts::findings::AlertFinding;
-use lucia_people::alerts::kinds::AlertKind;
-use lucia_people::alerts::{Alert, Notification, NotificationKind, ReceiverName, ReceiverStatus};
+use lucia_people::api::alerts::findings::AlertFinding;
+use lucia_people::api::alerts::kinds::AlertKind;
+use lucia_people::api::alerts::{Alert, Notification, NotificationKind, ReceiverName, ReceiverStatus};
 use lucia_proto::base::bounded::{Counted, Text};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::text::pluralize;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use lucia_people::alerts::{Alert, Notification, NotificationKind};
+use lucia_people::api::alerts::{Alert, Notification, NotificationKind};
 use lucia_proto::base::text::{escape, format_duration, pluralize};
 
 /// One line.

@@ -4,10 +4,10 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use lucia_people::alerts::kinds::{AlertName, Severity};
-use lucia_people::alerts::{Alert, Notification, ReceiverName};
-use lucia_people::connector::SITE_FINDINGS_MAX;
-use lucia_people::name_order::natural_sort_key;
+use lucia_people::api::alerts::kinds::{AlertName, Severity};
+use lucia_people::api::alerts::{Alert, Notification, ReceiverName};
+use lucia_people::api::connector::SITE_FINDINGS_MAX;
+use lucia_people::text::name_order::natural_sort_key;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::MACHINES_MAX;
 use lucia_proto::base::time::UnixTime;
@@ -200,8 +200,8 @@ pub(super) fn display_order(alert: &Alert) -> impl Ord + use<> {
 
 #[cfg(test)]
 mod tests {
-    use lucia_people::alerts::findings::AlertFinding;
-    use lucia_people::alerts::kinds::AlertKind;
+    use lucia_people::api::alerts::findings::AlertFinding;
+    use lucia_people::api::alerts::kinds::AlertKind;
 
     use super::*;
 

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use lucia_daemon::failure::{Failure, OrFailed as _};
-use lucia_people::token::TokenSecret;
+use lucia_people::api::token::TokenSecret;
 use lucia_proto::base::digest::Digest;
 use serde::{Deserialize, Serialize};
 

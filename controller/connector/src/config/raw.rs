@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use lucia_daemon::failure::Failure;
-use lucia_people::alerts::ReceiverName;
-use lucia_people::alerts::kinds::Severity;
+use lucia_people::api::alerts::ReceiverName;
+use lucia_people::api::alerts::kinds::Severity;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 

@@ -3,7 +3,7 @@
 use http::header::AUTHORIZATION;
 use http::{Method, Response};
 use hyper::body::Bytes;
-use lucia_people::records::RecordKind;
+use lucia_people::api::records::RecordKind;
 use serde::Deserialize;
 use serde_json::{Value, json};
 

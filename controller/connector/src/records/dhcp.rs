@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use lucia_people::records::{RecordKind, RecordState};
+use lucia_people::api::records::{RecordKind, RecordState};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::network::Network;
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lucia_people::records::{RecordKind, RecordState};
+use lucia_people::api::records::{RecordKind, RecordState};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::DnsName;
 use lucia_proto::base::network::Network;

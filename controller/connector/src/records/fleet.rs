@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use lucia_people::connector::{FleetSnapshot, NodeSnapshot};
-use lucia_people::name_order::natural_sort_key;
-use lucia_people::records::RecordState;
+use lucia_people::api::connector::{FleetSnapshot, NodeSnapshot};
+use lucia_people::api::records::RecordState;
+use lucia_people::text::name_order::natural_sort_key;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::network::Network;

@@ -1,7 +1,7 @@
 //! The worker's signed list of names, which alone decides which records exist.
 
 use lucia_daemon::failure::{Failure, OrFailed as _};
-use lucia_people::owner_api::NamesView;
+use lucia_people::api::owner_api::NamesView;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::LIST_AGE_MAX;
 use lucia_proto::base::time::UnixTime;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use http::header::{COOKIE, SET_COOKIE};
 use http::{HeaderMap, Method, Response};
 use hyper::body::Bytes;
-use lucia_people::records::RecordKind;
+use lucia_people::api::records::RecordKind;
 use lucia_proto::base::bounded::List;
 use lucia_proto::base::network::Network;
 use serde::Deserialize;

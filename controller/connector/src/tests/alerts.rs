@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use lucia_people::alerts::{DeliveryState, ReceiverName, TestRequest};
-use lucia_people::node_status::OFFLINE_AFTER;
+use lucia_people::api::alerts::{DeliveryState, ReceiverName, TestRequest};
+use lucia_people::diagnosis::node_status::OFFLINE_AFTER;
 use lucia_proto::base::limits::HEARTBEAT_FRESH;
 use lucia_proto::test_support::soak::{random_below, rounds};
 

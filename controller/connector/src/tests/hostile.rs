@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use lucia_daemon::failure::Failure;
-use lucia_people::owner_api::NamesView;
+use lucia_people::api::owner_api::NamesView;
 use lucia_proto::base::limits::LIST_AGE_MAX;
 use lucia_proto::orders::lists::{ListPayload, NamedNode, SignedNames};
 use lucia_proto::test_support::soak::{random_below, rounds};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use lucia_durable::crash_point::crash_at;
-use lucia_people::records::RecordState;
+use lucia_people::api::records::RecordState;
 
 use super::hostile::{names_view, verified_names};
 use super::sequences::{ModelRecord, ModelServer};

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use lucia_daemon::failure::Failure;
-use lucia_people::records::RecordKind;
+use lucia_people::api::records::RecordKind;
 use lucia_proto::test_support::soak::{random_below, rounds};
 
 use super::*;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use lucia_daemon::clock::now;
-use lucia_people::records::RecordState;
+use lucia_people::api::records::RecordState;
 use lucia_qualification::peers::{API_KEY, Peers};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;

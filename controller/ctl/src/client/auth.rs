@@ -4,8 +4,8 @@ use std::io::{self, IsTerminal as _};
 use std::sync::{Arc, Once};
 
 use lucia_daemon::random;
-use lucia_people::calls::PeopleCall;
-use lucia_people::read_only::{ReadOnlyForm, ReadOnlyView, ReadScope};
+use lucia_people::api::calls::PeopleCall;
+use lucia_people::api::read_only::{ReadOnlyForm, ReadOnlyView, ReadScope};
 use lucia_proto::base::code::Code;
 use lucia_proto::base::text::format_duration;
 use lucia_proto::owners::owner::OwnerId;

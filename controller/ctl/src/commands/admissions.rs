@@ -8,10 +8,10 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use clap::Args;
-use lucia_people::announcements::AnnouncementView;
-use lucia_people::calls::PeopleCall;
+use lucia_people::api::announcements::AnnouncementView;
+use lucia_people::api::calls::PeopleCall;
+use lucia_people::api::host_api::{ApproveForm, MachineView, Minutes, OnboardingView, OpenWindow};
 use lucia_people::diagnosis::NextStep;
-use lucia_people::host_api::{ApproveForm, MachineView, Minutes, OnboardingView, OpenWindow};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::DISCOVERED_PER_SOURCE_MAX;
 use lucia_proto::base::names::Hostname;

@@ -5,9 +5,9 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use lucia_daemon::clock::now;
-use lucia_people::agents::{AgentLine, Obstacle, versions_with_several_builds};
-use lucia_people::calls::PeopleCall;
-use lucia_people::owner_api::{DraftLine, DraftsView, StageOnNode};
+use lucia_people::api::agents::{AgentLine, Obstacle, versions_with_several_builds};
+use lucia_people::api::calls::PeopleCall;
+use lucia_people::api::owner_api::{DraftLine, DraftsView, StageOnNode};
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::text::escape;
 use lucia_proto::node::agent_update::UpdateStage;

@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use lucia_people::alerts::kinds::Severity;
-use lucia_people::alerts::{
+use lucia_people::api::alerts::kinds::Severity;
+use lucia_people::api::alerts::{
     Alert, AlertsView, ConnectForm, ConnectorReport, Delivery, DeliveryState, MUTE_MAX, Mute, MuteForm, MuteView,
     ReceiverName, ReceiverStatus, TestForm, TestRequest,
 };
-use lucia_people::calls::PeopleCall;
-use lucia_people::display::actor_display_name;
-use lucia_people::records::{NodeRecord, RecordState};
+use lucia_people::api::calls::PeopleCall;
+use lucia_people::api::records::{NodeRecord, RecordState};
+use lucia_people::text::display::actor_display_name;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::text::{escape, format_duration, parse_duration};
 

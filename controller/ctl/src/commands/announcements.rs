@@ -2,9 +2,9 @@
 
 use std::fmt::Write as _;
 
-use lucia_people::announcements::{AnnouncementApproval, AnnouncementView};
-use lucia_people::calls::PeopleCall;
-use lucia_people::host_api::OnboardingView;
+use lucia_people::api::announcements::{AnnouncementApproval, AnnouncementView};
+use lucia_people::api::calls::PeopleCall;
+use lucia_people::api::host_api::OnboardingView;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::text::escape;
@@ -67,7 +67,7 @@ pub(super) fn format_announcement(machine: &AnnouncementView, screen: Screen) ->
     push_field(&mut out, "address", &format!("{}, API at {}", machine.source, escape(machine.api_address.as_str())));
     push_field(&mut out, "announced", &screen.format_time(machine.announced_at));
     if let Some(by) = &machine.trusted_by {
-        push_field(&mut out, "trusted by", &escape(&lucia_people::display::actor_display_name(by.as_str())));
+        push_field(&mut out, "trusted by", &escape(&lucia_people::text::display::actor_display_name(by.as_str())));
     }
     push_field(&mut out, "next", &machine.next_step());
     out

@@ -1,12 +1,12 @@
 //! Admitting a machine: approving its installation, and signing the order that makes it a node.
 
-use lucia_people::calls::PeopleCall;
+use lucia_people::api::calls::PeopleCall;
 use std::fmt::Write as _;
 
 use clap::Args;
-use lucia_people::announcements::AnnouncementView;
-use lucia_people::display::describe_phase;
-use lucia_people::host_api::{ApproveForm, ERASE, MachineView, NodeLine, OnboardingView};
+use lucia_people::api::announcements::AnnouncementView;
+use lucia_people::api::host_api::{ApproveForm, ERASE, MachineView, NodeLine, OnboardingView};
+use lucia_people::text::display::describe_phase;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::{DiskId, Hostname};
 use lucia_proto::base::text::format_duration;

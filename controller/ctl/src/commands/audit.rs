@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use lucia_daemon::clock::now;
-use lucia_people::audit::{AuditActor, AuditEntry, AuditError, AuditVia, NewerLine};
-use lucia_people::calls::PeopleCall;
-use lucia_people::display;
+use lucia_people::api::audit::{AuditActor, AuditEntry, AuditError, AuditVia, NewerLine};
+use lucia_people::api::calls::PeopleCall;
+use lucia_people::text::display;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::{AUDIT_LINE_MAX, AUDIT_PER_ANSWER_MAX};
@@ -333,7 +333,7 @@ impl<'a> ChainVerifier<'a> {
     }
 
     fn push_line(&mut self, line: &[u8]) -> Result<(), AuditProblem> {
-        lucia_people::audit::verify_next_line(&mut self.chain, line).map_err(|error| match error {
+        lucia_people::api::audit::verify_next_line(&mut self.chain, line).map_err(|error| match error {
             AuditError::Newer(line) => AuditProblem::Newer(line),
             damage => AuditProblem::Broken(damage),
         })?;

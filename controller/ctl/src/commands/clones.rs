@@ -1,10 +1,10 @@
 //! `clone`: resolves a frozen identity that two machines use, by keeping one or neither.
 
-use lucia_people::calls::PeopleCall;
+use lucia_people::api::calls::PeopleCall;
 use std::fmt::Write as _;
 
 use clap::Subcommand;
-use lucia_people::host_api::{KeepInstanceForm, NodeView};
+use lucia_people::api::host_api::{KeepInstanceForm, NodeView};
 use lucia_proto::base::ids::StartId;
 use lucia_proto::base::text::escape;
 use lucia_proto::orders::{Body, CloneDecision, Decision, OrderKind};

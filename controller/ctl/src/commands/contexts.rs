@@ -1,8 +1,8 @@
 //! Lists and selects contexts, and shows the caller's identity.
 
 use clap::{Args, Subcommand};
-use lucia_people::calls::PeopleCall;
-use lucia_people::host_api::StatusView;
+use lucia_people::api::calls::PeopleCall;
+use lucia_people::api::host_api::StatusView;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::owners::owner::{self, OwnerId, OwnerName, PageOrigin, Role};

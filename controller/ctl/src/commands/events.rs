@@ -1,8 +1,8 @@
 //! `events`: what happened to the discovery window, machines and nodes.
 
 use clap::Args;
-use lucia_people::display;
-use lucia_people::host_api::{EventLine, EventsView};
+use lucia_people::api::host_api::{EventLine, EventsView};
+use lucia_people::text::display;
 
 use super::nodes::format_instance;
 use crate::output::event_table::EventTable;

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use clap::Args;
 use lucia_daemon::clock::now;
-use lucia_people::history::{HistoryView, POINTS_MAX};
-use lucia_people::usage_text::{HistorySeries, SERIES};
+use lucia_people::api::history::{HistoryView, POINTS_MAX};
+use lucia_people::text::usage_text::{HistorySeries, SERIES};
 use lucia_proto::base::text::format_duration;
 
 use super::sparklines::block_char;

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use clap::Args;
-use lucia_people::labels::{LabelKey, LabelValue};
+use lucia_people::api::labels::{LabelKey, LabelValue};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::Hostname;
 use serde::Serialize;

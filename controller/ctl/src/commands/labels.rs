@@ -1,8 +1,8 @@
 //! `label`: the labels of a node.
 
 use clap::Args;
-use lucia_people::calls::PeopleCall;
-use lucia_people::labels::{BadLabels, LabelKey, Labels, LabelsForm, NodeLabels};
+use lucia_people::api::calls::PeopleCall;
+use lucia_people::api::labels::{BadLabels, LabelKey, Labels, LabelsForm, NodeLabels};
 
 use crate::orders::confirmed::Confirmations;
 use crate::output::print_note;

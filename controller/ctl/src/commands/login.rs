@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use clap::Args;
 use lucia_daemon::clock;
-use lucia_people::calls::PeopleCall;
-use lucia_people::owner_api::RosterView;
+use lucia_people::api::calls::PeopleCall;
+use lucia_people::api::owner_api::RosterView;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::{APPLICATION_LIFETIME, SSH_KEY_LINE_MAX};

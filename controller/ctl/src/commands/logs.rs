@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 use lucia_daemon::clock::now;
-use lucia_people::jobs::LogView;
+use lucia_people::api::jobs::LogView;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::UnitName;

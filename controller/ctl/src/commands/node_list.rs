@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lucia_people::calls::PeopleCall;
-use lucia_people::disks::{fullest_disk_percent, percent_used};
-use lucia_people::host_api::{NodeLine, NodeView, NodesView};
-use lucia_people::labels::Labels;
-use lucia_people::updates::UpdatesLine;
+use lucia_people::api::calls::PeopleCall;
+use lucia_people::api::host_api::{NodeLine, NodeView, NodesView};
+use lucia_people::api::labels::Labels;
+use lucia_people::api::updates::UpdatesLine;
+use lucia_people::diagnosis::disks::{fullest_disk_percent, percent_used};
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::text::{escape, format_duration};

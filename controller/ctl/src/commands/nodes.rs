@@ -1,17 +1,17 @@
 //! Commands that show and change nodes.
 
-use lucia_people::agents::{AgentLine, Obstacle};
-use lucia_people::calls::PeopleCall;
-use lucia_people::labels::Labels;
+use lucia_people::api::agents::{AgentLine, Obstacle};
+use lucia_people::api::calls::PeopleCall;
+use lucia_people::api::labels::Labels;
 use serde::Serialize;
 use std::time::Duration;
 
 use clap::Args;
+use lucia_people::api::host_api::{self, NodeLine, NodeView, RenameForm, Sample};
+use lucia_people::api::runtime::{RuntimeStatus, describe_gpu};
+use lucia_people::diagnosis::node_status::NodeStatus;
 use lucia_people::diagnosis::{PendingRename, likely_clone_cause};
-use lucia_people::host_api::{self, NodeLine, NodeView, RenameForm, Sample};
-use lucia_people::node_status::NodeStatus;
-use lucia_people::runtime::{RuntimeStatus, describe_gpu};
-use lucia_people::{display, update_text, usage_text};
+use lucia_people::text::{display, update_text, usage_text};
 use lucia_proto::base::ids::{NodeId, StartId};
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::text::{escape, format_bytes, format_duration};

@@ -1,13 +1,13 @@
 //! Machines that are not nodes yet, and the discovery window.
 
-use lucia_people::calls::PeopleCall;
+use lucia_people::api::calls::PeopleCall;
 use std::fmt::Write as _;
 
 use clap::Args;
-use lucia_people::announcements::AnnouncementView;
+use lucia_people::api::announcements::AnnouncementView;
+use lucia_people::api::host_api::{MachineView, Minutes, OnboardingView, OpenWindow};
 use lucia_people::diagnosis::NextStep;
-use lucia_people::display::describe_phase;
-use lucia_people::host_api::{MachineView, Minutes, OnboardingView, OpenWindow};
+use lucia_people::text::display::describe_phase;
 use lucia_proto::base::names::DiskId;
 use lucia_proto::base::text::{escape, format_bytes, format_duration, pluralize};
 use lucia_proto::base::time::UnixTime;

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use clap::Args;
 use lucia_daemon::clock::now;
-use lucia_people::calls::PeopleCall;
-use lucia_people::display;
-use lucia_people::order_state::{DraftState, NodeStage};
-use lucia_people::owner_api::{DraftLine, DraftView, DraftsView};
-use lucia_people::uploads::release_option;
-use lucia_people::waves::RolloutDrafts;
+use lucia_people::api::calls::PeopleCall;
+use lucia_people::api::order_state::{DraftState, NodeStage};
+use lucia_people::api::owner_api::{DraftLine, DraftView, DraftsView};
+use lucia_people::api::uploads::release_option;
+use lucia_people::api::waves::RolloutDrafts;
+use lucia_people::text::display;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::text::{escape, format_duration, pluralize};
 use lucia_proto::orders::{Body, JoinTokenOrder, ParsedDraft, SshKeyOrder};

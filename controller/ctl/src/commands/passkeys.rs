@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
 use lucia_daemon::clock::now;
-use lucia_people::calls::PeopleCall;
-use lucia_people::sign_in::{PasskeyForm, PasskeyView, PasskeysView};
+use lucia_people::api::calls::PeopleCall;
+use lucia_people::api::sign_in::{PasskeyForm, PasskeyView, PasskeysView};
 use lucia_proto::base::json;
 use lucia_proto::base::limits::{HOST_BODY_MAX, JSON_DEPTH_MAX};
 use lucia_proto::base::text::{error_chain, escape};

@@ -5,10 +5,10 @@ use std::io::{self, IsTerminal as _};
 use std::path::PathBuf;
 
 use clap::Args;
-use lucia_people::calls::PeopleCall;
-use lucia_people::order_state::NodeStage;
-use lucia_people::owner_api::DraftView;
-use lucia_people::waves::{RolloutRetry, RolloutView, WaveRules, WaveSize, WaveState};
+use lucia_people::api::calls::PeopleCall;
+use lucia_people::api::order_state::NodeStage;
+use lucia_people::api::owner_api::DraftView;
+use lucia_people::api::waves::{RolloutRetry, RolloutView, WaveRules, WaveSize, WaveState};
 use lucia_proto::base::text::pluralize;
 use lucia_proto::orders::{Draft, OrderCode};
 use lucia_proto::pki::key::VerificationCode;

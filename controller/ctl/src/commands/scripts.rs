@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
-use lucia_people::calls::PeopleCall;
-use lucia_people::display;
-use lucia_people::scripts::{ScriptForm, ScriptName, ScriptView, ScriptsView};
+use lucia_people::api::calls::PeopleCall;
+use lucia_people::api::scripts::{ScriptForm, ScriptName, ScriptView, ScriptsView};
+use lucia_people::text::display;
 use lucia_proto::base::limits::SCRIPT_MAX;
 use lucia_proto::base::text::{escape, format_bytes};
 use lucia_proto::orders::{BadScript, Interpreter, MisleadingText, Script, quote_lines};

@@ -2,8 +2,8 @@
 
 use clap::Args;
 use lucia_daemon::clock::now;
-use lucia_people::host_api::NodeLine;
-use lucia_people::update_text::describe_unlisted_count;
+use lucia_people::api::host_api::NodeLine;
+use lucia_people::text::update_text::describe_unlisted_count;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::{BadUnitName, Hostname, UnitName};
 use lucia_proto::base::text::{escape, format_bytes, format_duration, pluralize};

@@ -1,9 +1,9 @@
 //! Page sessions, and the read-only sessions of `luciactl`.
 
 use clap::{Args, Subcommand};
-use lucia_people::calls::PeopleCall;
-use lucia_people::read_only::{ReadOnlyView, ReadScope};
-use lucia_people::sign_in::{SessionView, SessionsView};
+use lucia_people::api::calls::PeopleCall;
+use lucia_people::api::read_only::{ReadOnlyView, ReadScope};
+use lucia_people::api::sign_in::{SessionView, SessionsView};
 use lucia_proto::base::text::format_duration;
 use lucia_proto::pki::key::VerificationCode;
 

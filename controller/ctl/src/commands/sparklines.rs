@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lucia_people::host_api::{NodeView, Sample};
+use lucia_people::api::host_api::{NodeView, Sample};
 use lucia_proto::base::limits::SAMPLES_AGE_MAX;
 use lucia_proto::base::time::UnixTime;
 

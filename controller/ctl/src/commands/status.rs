@@ -1,11 +1,11 @@
 //! `status`: the controller's own state.
 
 use clap::Args;
-use lucia_people::calls::PeopleCall;
-use lucia_people::display;
-use lucia_people::failover::{ControllerRole, FailoverView};
-use lucia_people::host_api::StatusView;
-use lucia_people::maintenance::MaintenanceView;
+use lucia_people::api::calls::PeopleCall;
+use lucia_people::api::failover::{ControllerRole, FailoverView};
+use lucia_people::api::host_api::StatusView;
+use lucia_people::api::maintenance::MaintenanceView;
+use lucia_people::text::display;
 use lucia_proto::base::text::{escape, format_bytes, pluralize};
 
 use crate::output::Output;

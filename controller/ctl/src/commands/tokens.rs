@@ -1,8 +1,10 @@
 //! API tokens, which are created with the owner key and shown once.
 
 use clap::{Args, Subcommand};
-use lucia_people::calls::PeopleCall;
-use lucia_people::token::{CreatedToken, Days, TokenForm, TokenName, TokenScope, TokenScopes, TokenView, TokensView};
+use lucia_people::api::calls::PeopleCall;
+use lucia_people::api::token::{
+    CreatedToken, Days, TokenForm, TokenName, TokenScope, TokenScopes, TokenView, TokensView,
+};
 use lucia_proto::base::text::escape;
 
 use super::owners::owner_cell;

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use lucia_people::host_api::NodeView;
-use lucia_people::update_text::{
+use lucia_people::api::host_api::NodeView;
+use lucia_people::api::updates::{UpdatesLine, UpdatesView};
+use lucia_people::text::update_text::{
     describe_totals, describe_unlisted_count, describe_update_count, update_check_sections,
 };
-use lucia_people::updates::{UpdatesLine, UpdatesView};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::text::{escape, format_duration, pluralize};

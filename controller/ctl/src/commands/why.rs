@@ -3,16 +3,17 @@
 use std::collections::BTreeSet;
 
 use clap::Args;
-use lucia_people::alerts::findings::{failed_jobs_by_node, notices};
-use lucia_people::calls::PeopleCall;
-use lucia_people::host_api::{NodeLine, NodeView, StatusView};
-use lucia_people::join_tokens::Unprovisioned;
-use lucia_people::labels::Labels;
-use lucia_people::owner_api::{DraftLine, DraftsView};
-use lucia_people::records::NodeRecord;
-use lucia_people::states::{StateCondition, StateLine};
-use lucia_people::updates::UpdatesLine;
-use lucia_people::{diagnosis, display};
+use lucia_people::api::alerts::findings::{failed_jobs_by_node, notices};
+use lucia_people::api::calls::PeopleCall;
+use lucia_people::api::host_api::{NodeLine, NodeView, StatusView};
+use lucia_people::api::join_tokens::Unprovisioned;
+use lucia_people::api::labels::Labels;
+use lucia_people::api::owner_api::{DraftLine, DraftsView};
+use lucia_people::api::records::NodeRecord;
+use lucia_people::api::states::{StateCondition, StateLine};
+use lucia_people::api::updates::UpdatesLine;
+use lucia_people::diagnosis;
+use lucia_people::text::display;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::{AccountName, Hostname, JoinTokenName};

@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
-use lucia_people::read_only::ReadScope;
+use lucia_people::api::read_only::ReadScope;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::owners::owner::PageOrigin;
 use lucia_proto::pki::key::{NodePublicKey, PrivateKey, Signature, Signer};

@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use lucia_people::labels::{LabelKey, LabelValue};
-use lucia_people::scripts::ScriptName;
+use lucia_people::api::labels::{LabelKey, LabelValue};
+use lucia_people::api::scripts::ScriptName;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::MACHINES_MAX;

@@ -1,6 +1,6 @@
 //! Parses and prompts for the fingerprint shown on a machine's own screen.
 
-use lucia_people::display::trailing_hex_digits;
+use lucia_people::text::display::trailing_hex_digits;
 use lucia_proto::pki::key::Fingerprint;
 
 use crate::output;

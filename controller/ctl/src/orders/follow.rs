@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use lucia_people::calls::PeopleCall;
-use lucia_people::jobs::{NodeProgress, ProgressView, QueryForm, QueryView, ResultView, ResultsView, WaitReason};
-use lucia_people::order_state::{JobVerdict, NodeStage};
-use lucia_people::update_text::install_result_sections;
-use lucia_people::uploads::release_option;
-use lucia_people::waves::{RolloutView, WaveState, WaveView};
+use lucia_people::api::calls::PeopleCall;
+use lucia_people::api::jobs::{NodeProgress, ProgressView, QueryForm, QueryView, ResultView, ResultsView, WaitReason};
+use lucia_people::api::order_state::{JobVerdict, NodeStage};
+use lucia_people::api::uploads::release_option;
+use lucia_people::api::waves::{RolloutView, WaveState, WaveView};
+use lucia_people::text::update_text::install_result_sections;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::ORDER_NODES_MAX;

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use clap::Args;
 use lucia_daemon::clock::now;
-use lucia_people::calls::PeopleCall;
-use lucia_people::host_api::NodeLine;
-use lucia_people::jobs::ProgressView;
-use lucia_people::owner_api::DraftView;
-use lucia_people::waves::{
+use lucia_people::api::calls::PeopleCall;
+use lucia_people::api::host_api::NodeLine;
+use lucia_people::api::jobs::ProgressView;
+use lucia_people::api::owner_api::DraftView;
+use lucia_people::api::waves::{
     BadPlan, ROLLOUT_ORDERS_MAX, RolloutDrafts, RolloutView, WaveRules, WaveSize, split_into_waves,
 };
 use lucia_proto::base::code::Code;

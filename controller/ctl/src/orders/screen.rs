@@ -5,8 +5,8 @@
 
 use std::collections::BTreeSet;
 
-use lucia_people::agents::Obstacle;
-use lucia_people::uploads::release_option;
+use lucia_people::api::agents::Obstacle;
+use lucia_people::api::uploads::release_option;
 use lucia_proto::base::limits::ORDER_NODES_MAX;
 use lucia_proto::base::text::pluralize;
 use lucia_proto::orders::{Actor, Body, OrderDescription, ParsedDraft};

@@ -3,9 +3,9 @@
 //! The code of a draft from the controller is recomputed from its bytes and must match the typed one, and the fleet must
 //! match the context's root. Nothing else that the controller says is trusted.
 
-use lucia_people::calls::PeopleCall;
-use lucia_people::owner_api::{DraftView, DraftsView};
-use lucia_people::uploads::release_option;
+use lucia_people::api::calls::PeopleCall;
+use lucia_people::api::owner_api::{DraftView, DraftsView};
+use lucia_people::api::uploads::release_option;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::{DRAFTS_MAX, ORDER_AHEAD};
 use lucia_proto::base::text::{error_chain, escape};

@@ -5,9 +5,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use lucia_people::calls::PeopleCall;
-use lucia_people::order_state::DraftState;
-use lucia_people::owner_api::{DraftView, StateOrdersView};
+use lucia_people::api::calls::PeopleCall;
+use lucia_people::api::order_state::DraftState;
+use lucia_people::api::owner_api::{DraftView, StateOrdersView};
 use lucia_proto::base::text::pluralize;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::state::DatedChange;

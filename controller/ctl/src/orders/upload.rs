@@ -2,8 +2,8 @@
 
 use std::sync::atomic::Ordering;
 
-use lucia_people::calls::PeopleCall;
-use lucia_people::uploads::{CHUNK_MAX, UploadChunk, UploadView};
+use lucia_people::api::calls::PeopleCall;
+use lucia_people::api::uploads::{CHUNK_MAX, UploadChunk, UploadView};
 use lucia_proto::base::bytes::Base64;
 use lucia_proto::base::text::format_bytes;
 use lucia_proto::orders::OrderFile;

@@ -8,9 +8,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lucia_people::calls::PeopleCall;
-use lucia_people::name_order::natural_sort_key;
-use lucia_people::owner_api::NamesView;
+use lucia_people::api::calls::PeopleCall;
+use lucia_people::api::owner_api::NamesView;
+use lucia_people::text::name_order::natural_sort_key;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::LIST_ENTRIES_MAX;
 use lucia_proto::base::names::Hostname;

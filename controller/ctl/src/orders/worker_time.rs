@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use lucia_daemon::{clock, random};
-use lucia_people::states::WorkerTimeView;
+use lucia_people::api::states::WorkerTimeView;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::{ORDER_AHEAD, ORDER_LIFETIME_MAX};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use lucia_people::host_api::{EVENTS_PER_ANSWER_MAX, EventsView};
+use lucia_people::api::host_api::{EVENTS_PER_ANSWER_MAX, EventsView};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::EVENTS_MAX;
 use lucia_proto::base::names::Hostname;

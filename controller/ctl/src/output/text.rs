@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use lucia_people::update_text::UpdateSections;
+use lucia_people::text::update_text::UpdateSections;
 use lucia_proto::base::text::format_duration;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::pki::key::Fingerprint;

@@ -1,8 +1,8 @@
 //! Finds a node or machine by hostname, id or code.
 
-use lucia_people::announcements::AnnouncementView;
-use lucia_people::calls::PeopleCall;
-use lucia_people::host_api::{MachineView, NodeLine, NodeView, OnboardingView};
+use lucia_people::api::announcements::AnnouncementView;
+use lucia_people::api::calls::PeopleCall;
+use lucia_people::api::host_api::{MachineView, NodeLine, NodeView, OnboardingView};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::text::escape;

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use lucia_people::host_api::NodeLine;
+use lucia_people::api::host_api::NodeLine;
 use lucia_proto::base::limits::MACHINES_MAX;
 use lucia_proto::base::names::Hostname;
 

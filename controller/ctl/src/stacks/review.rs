@@ -5,8 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use lucia_people::calls::PeopleCall;
-use lucia_people::stacks::ArchiveChunk;
+use lucia_people::api::calls::PeopleCall;
+use lucia_people::api::stacks::ArchiveChunk;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::text::{escape, format_bytes};
 use lucia_proto::orders::{Body, OrderFile, ParsedDraft, StackAction, short_revision_id};

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use lucia_people::host_api::{EventsView, MachineTwin, MachineView, OnboardingView};
+use lucia_people::api::host_api::{EventsView, MachineTwin, MachineView, OnboardingView};
 use lucia_proto::node::inventory::InventoryFields;
 use lucia_proto::orders::{Admit, Body, CheckContext, Draft, OrderKind};
 use lucia_proto::test_support::{OrderWorld, key};

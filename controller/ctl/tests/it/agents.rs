@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use lucia_people::uploads::{CHUNK_MAX, UploadChunk};
+use lucia_people::api::uploads::{CHUNK_MAX, UploadChunk};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::orders::{Body, Draft, OrderId, OrderKind, ReleaseArchive, UpdateAgent};
 use lucia_proto::pki::manifest::{Release, ReleaseVersion, program_release_id};

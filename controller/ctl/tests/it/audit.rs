@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use expect_test::expect_file;
-use lucia_people::audit::{AuditActor, AuditEntry, AuditView};
-use lucia_people::owner_api::RosterView;
+use lucia_people::api::audit::{AuditActor, AuditEntry, AuditView};
+use lucia_people::api::owner_api::RosterView;
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::json;
@@ -30,7 +30,7 @@ fn audit_log(world: &OrderWorld, count: u64, name: &str) -> (Vec<AuditEntry>, Au
             order_refused: (number == 1).then_some(OrderCode::Expired),
             ..AuditEntry::new(world.now, actor, AuditAction::OrderSettled)
         };
-        let line = lucia_people::audit::append_entry(&mut chain, entry).unwrap();
+        let line = lucia_people::api::audit::append_entry(&mut chain, entry).unwrap();
         entries.push(json::from_str(line.trim_end(), 4096, 8).unwrap());
     }
     (entries, chain)

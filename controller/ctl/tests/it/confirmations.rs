@@ -4,9 +4,9 @@
 
 use std::time::Duration;
 
-use lucia_people::host_api::{NodeView, NodesView};
-use lucia_people::order_state::DraftState;
-use lucia_people::owner_api::{DraftView, NamesView};
+use lucia_people::api::host_api::{NodeView, NodesView};
+use lucia_people::api::order_state::DraftState;
+use lucia_people::api::owner_api::{DraftView, NamesView};
 use lucia_proto::base::limits::{LIST_AGE_MAX, ORDER_LIFETIME_MAX};
 use lucia_proto::orders::lists::{NamedNode, SignedList};
 use lucia_proto::orders::{Body, Draft, OrderKind, Script};

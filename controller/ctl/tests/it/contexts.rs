@@ -3,7 +3,7 @@
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 
-use lucia_people::host_api::NodesView;
+use lucia_people::api::host_api::NodesView;
 
 use crate::server::{ScriptedController, respond_with};
 use crate::workstation::{Workstation, assert_exit, config_toml, world};

@@ -1,8 +1,8 @@
 //! Rate limiting, watching a node, sessions, and typed fingerprints.
 
 use expect_test::expect_file;
-use lucia_people::order_state::DraftState;
-use lucia_people::owner_api::{DraftsView, RemovedNode};
+use lucia_people::api::order_state::DraftState;
+use lucia_people::api::owner_api::{DraftsView, RemovedNode};
 use lucia_proto::files::owner_queue::Outcome;
 use lucia_proto::orders::{OrderCode, OrderKind};
 use lucia_proto::test_support::OrderWorld;
@@ -43,7 +43,7 @@ fn serve_sampled_node(world: &OrderWorld) -> Step {
         node.fingerprint.verification_code(),
         node.fingerprint,
     );
-    respond_with(format!("GET /api/host/nodes/{id}"), &parse_json::<lucia_people::host_api::NodeView>(&text))
+    respond_with(format!("GET /api/host/nodes/{id}"), &parse_json::<lucia_people::api::host_api::NodeView>(&text))
 }
 
 #[test]
@@ -269,7 +269,7 @@ fn why_and_node_show_a_pending_machines_next_step() {
     for verb in [&["why"][..], &["nodes", "show"]] {
         for text in [code.as_str(), world.node.node_id.as_str(), "demo-2"] {
             let no_nodes = format!(r#"{{"serverTime":"{}","nodes":[]}}"#, world.now);
-            let view: lucia_people::host_api::NodesView = parse_json(&no_nodes);
+            let view: lucia_people::api::host_api::NodesView = parse_json(&no_nodes);
             let task = format!(
                 r#","task":{{"taskId":"00000000-0000-4000-8000-000000000000","phase":"Approved","hostname":"demo-2",
                 "diskId":"wwn-0x5","authorityExpiresAt":"{0}","progressExpiresAt":"{0}"}}"#,

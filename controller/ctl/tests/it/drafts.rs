@@ -1,8 +1,8 @@
 //! The list of orders: paging, outcomes, and which orders can still be discarded.
 
 use expect_test::expect_file;
-use lucia_people::host_api::EventsView;
-use lucia_people::order_state::DraftState;
+use lucia_people::api::host_api::EventsView;
+use lucia_people::api::order_state::DraftState;
 use lucia_proto::files::owner_queue::Outcome;
 use lucia_proto::orders::{Draft, OrderCode, OrderKind};
 

@@ -1,6 +1,6 @@
 //! The inventory for Ansible, from a controller that lies.
 
-use lucia_people::owner_api::NamesView;
+use lucia_people::api::owner_api::NamesView;
 use lucia_proto::orders::lists::NamedNode;
 use lucia_proto::test_support::OrderWorld;
 use serde_json::{Value, json};

@@ -4,8 +4,8 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
-use lucia_people::order_state::NodeStage;
-use lucia_people::owner_api::DraftView;
+use lucia_people::api::order_state::NodeStage;
+use lucia_people::api::owner_api::DraftView;
 use lucia_proto::node::liveness::Liveness;
 use lucia_proto::node::output::OutputBuffer;
 use lucia_proto::orders::{Body, Draft, Exec, Interpreter, OrderId, OrderKind, Script, Terms};

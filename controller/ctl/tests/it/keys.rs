@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use lucia_people::agents::{AgentKind, AgentLine, AgentsView};
-use lucia_people::order_state::DraftState;
-use lucia_people::owner_api::{DraftView, StateOrder, StateOrdersView};
-use lucia_people::states::WorkerTimeView;
+use lucia_people::api::agents::{AgentKind, AgentLine, AgentsView};
+use lucia_people::api::order_state::DraftState;
+use lucia_people::api::owner_api::{DraftView, StateOrder, StateOrdersView};
+use lucia_people::api::states::WorkerTimeView;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::orders::{Body, Draft, OrderHead, OrderKind, SignedOrder, SshKeyOrder, Terms};

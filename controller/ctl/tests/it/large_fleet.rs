@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use lucia_people::calls::PeopleCall;
-use lucia_people::waves::{ROLLOUT_NODES_MAX, RolloutDrafts};
+use lucia_people::api::calls::PeopleCall;
+use lucia_people::api::waves::{ROLLOUT_NODES_MAX, RolloutDrafts};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::orders::lists::NamedNode;
 use lucia_proto::orders::{Body, Draft, OrderId, OrderKind, OrderSignature};

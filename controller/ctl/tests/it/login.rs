@@ -1,7 +1,7 @@
 //! Becoming an owner: the key, its passphrase, the application and the wait for approval.
 
-use lucia_people::owner_api::{ApplicationReceipt, RosterView};
-use lucia_people::sign_in::PasskeyForm;
+use lucia_people::api::owner_api::{ApplicationReceipt, RosterView};
+use lucia_people::api::sign_in::PasskeyForm;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::json;
 use lucia_proto::base::limits::{APPLICATION_LIFETIME, HOST_BODY_MAX};

@@ -1,6 +1,6 @@
 //! What this machine records about the last roster that it verified.
 
-use lucia_people::owner_api::RosterView;
+use lucia_people::api::owner_api::RosterView;
 use lucia_proto::owners::roster::SignedRoster;
 use lucia_proto::pki::bundle::SignedBundle;
 use lucia_proto::pki::key::PrivateKey;

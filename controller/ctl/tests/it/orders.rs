@@ -2,11 +2,11 @@
 
 use std::sync::{Arc, Mutex};
 
-use lucia_people::agents::{AgentKind, AgentLine, AgentsView};
-use lucia_people::host_api::{ApproveForm, NodeView, NodesView, OnboardingView};
-use lucia_people::order_state::{DraftState, NodeStage};
-use lucia_people::owner_api::StageOnNode;
-use lucia_people::owner_api::{DraftLine, DraftView, DraftsView};
+use lucia_people::api::agents::{AgentKind, AgentLine, AgentsView};
+use lucia_people::api::host_api::{ApproveForm, NodeView, NodesView, OnboardingView};
+use lucia_people::api::order_state::{DraftState, NodeStage};
+use lucia_people::api::owner_api::StageOnNode;
+use lucia_people::api::owner_api::{DraftLine, DraftView, DraftsView};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::json;
 use lucia_proto::base::limits::{ANSWER_MAX, HOST_BODY_MAX};

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use lucia_people::owner_api::RosterView;
+use lucia_people::api::owner_api::RosterView;
 use lucia_proto::orders::OrderKind;
 use lucia_proto::owners::owner::Role;
 use lucia_proto::owners::policy::Rule;

@@ -7,7 +7,7 @@ use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 
-use lucia_people::owner_api::NamesView;
+use lucia_people::api::owner_api::NamesView;
 use lucia_proto::base::challenge::{Challenge, ChallengeId, NEXT_CHALLENGE_HEADER, NextChallenge, Nonce};
 use lucia_proto::base::json;
 use lucia_proto::base::pem;

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use lucia_people::order_state::DraftState;
+use lucia_people::api::order_state::DraftState;
 use lucia_proto::orders::{Draft, OrderKind};
 
 use crate::orders::{accept_signature, drafts_view, serve_nodes, serve_roster, unsigned_view};

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use lucia_people::agents::{AgentKind, AgentLine, AgentsView};
-use lucia_people::owner_api::DraftView;
+use lucia_people::api::agents::{AgentKind, AgentLine, AgentsView};
+use lucia_people::api::owner_api::DraftView;
 use lucia_proto::node::liveness::Liveness;
 use lucia_proto::orders::lists::NamedNode;
 use lucia_proto::orders::{Draft, OrderHead, OrderKind, Terms};

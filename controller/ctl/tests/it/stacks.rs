@@ -1,8 +1,8 @@
 //! A second owner signs a stack's order only after seeing its files, whatever the controller sends.
 
-use lucia_people::order_state::DraftState;
-use lucia_people::owner_api::{DraftView, StateOrder, StateOrdersView};
-use lucia_people::stacks::ArchiveChunk;
+use lucia_people::api::order_state::DraftState;
+use lucia_people::api::owner_api::{DraftView, StateOrder, StateOrdersView};
+use lucia_people::api::stacks::ArchiveChunk;
 use lucia_proto::base::bytes::Base64;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::orders::{Body, Draft, OrderKind, StackAction};

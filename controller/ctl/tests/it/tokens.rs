@@ -1,7 +1,7 @@
 //! API tokens: created with the owner key, shown once, and removed by name.
 
-use lucia_people::host_api::NodesView;
-use lucia_people::token::{TokenForm, TokenSecret};
+use lucia_people::api::host_api::NodesView;
+use lucia_people::api::token::{TokenForm, TokenSecret};
 
 use crate::server::{Caller, ScriptedController, respond_with, step};
 use crate::workstation::{Workstation, assert_exit, output_text, world};
@@ -31,7 +31,7 @@ fn token_is_created_shown_once_and_removed_by_name() {
         listed(&list),
         respond_with(
             "GET /api/host/tokens",
-            &lucia_proto::base::json::from_str::<lucia_people::token::TokensView>(&list, 4096, 8).unwrap(),
+            &lucia_proto::base::json::from_str::<lucia_people::api::token::TokensView>(&list, 4096, 8).unwrap(),
         ),
         step(format!("DELETE /api/host/tokens/{code}"), Caller::Alice, move |_, _| (200, none.clone())),
     ];

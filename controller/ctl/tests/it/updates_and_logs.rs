@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use lucia_people::jobs::QueryForm;
-use lucia_people::owner_api::DraftView;
-use lucia_people::waves::RolloutDrafts;
+use lucia_people::api::jobs::QueryForm;
+use lucia_people::api::owner_api::DraftView;
+use lucia_people::api::waves::RolloutDrafts;
 use lucia_proto::base::json;
 use lucia_proto::orders::{Body, Draft, InstallUpdates, OrderHead, OrderId, OrderKind, SignedOrder, UpdateScope};
 use lucia_proto::test_support::{OrderWorld, TestNode};

@@ -8,7 +8,7 @@ use std::process::{Command, Output, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use lucia_people::owner_api::RosterView;
+use lucia_people::api::owner_api::RosterView;
 use lucia_proto::base::json;
 use lucia_proto::base::limits::HOST_BODY_MAX;
 use lucia_proto::base::time::UnixTime;

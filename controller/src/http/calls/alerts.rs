@@ -5,9 +5,9 @@ use std::sync::Arc;
 use http::{HeaderValue, StatusCode, header};
 use std::time::Duration;
 
-use lucia_people::alerts::{AlertsView, MuteView, TestRequest};
-use lucia_people::calls::on;
-use lucia_people::connector::{FleetSnapshot, ReportReceipt};
+use lucia_people::api::alerts::{AlertsView, MuteView, TestRequest};
+use lucia_people::api::calls::on;
+use lucia_people::api::connector::{FleetSnapshot, ReportReceipt};
 use lucia_proto::base::digest::Digest;
 
 use super::request::CheckedCall;

@@ -1,7 +1,7 @@
 //! Handlers for events and the audit log.
 
-use lucia_people::audit::AuditView;
-use lucia_people::calls::on;
+use lucia_people::api::audit::AuditView;
+use lucia_people::api::calls::on;
 use tokio::sync::watch;
 
 use super::request::{CheckedCall, Reply, long_poll_reply};

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use http::StatusCode;
-use lucia_people::calls::on;
-use lucia_people::uploads::UploadView;
+use lucia_people::api::calls::on;
+use lucia_people::api::uploads::UploadView;
 
 use super::request::{CheckedCall, Reply};
 use crate::http::answer::response_with_common_headers;

@@ -1,10 +1,10 @@
 //! Handlers for the discovery window, waiting machines and nodes.
 
-use lucia_people::agents::AgentsView;
-use lucia_people::calls::on;
-use lucia_people::history::HistoryView;
-use lucia_people::host_api::{CountersView, NodeView, NodesView, OnboardingView, StatusView};
-use lucia_people::labels::{LabelsView, NodeLabels};
+use lucia_people::api::agents::AgentsView;
+use lucia_people::api::calls::on;
+use lucia_people::api::history::HistoryView;
+use lucia_people::api::host_api::{CountersView, NodeView, NodesView, OnboardingView, StatusView};
+use lucia_people::api::labels::{LabelsView, NodeLabels};
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::time::UnixTime;

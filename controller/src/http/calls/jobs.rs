@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use lucia_people::calls::on;
-use lucia_people::jobs::{QUERY_WAIT, ResultView, ResultsView};
-use lucia_people::states::WorkerTimeView;
+use lucia_people::api::calls::on;
+use lucia_people::api::jobs::{QUERY_WAIT, ResultView, ResultsView};
+use lucia_people::api::states::WorkerTimeView;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::calls::on::{Requests, Results};

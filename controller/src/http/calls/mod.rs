@@ -22,7 +22,7 @@ mod updates;
 use std::sync::Arc;
 
 use http::StatusCode;
-use lucia_people::calls::{PeopleCall, on};
+use lucia_people::api::calls::{PeopleCall, on};
 use lucia_proto::calls::Endpoint;
 
 use self::request::{json_ok, not_found_and_close};

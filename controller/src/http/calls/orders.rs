@@ -1,10 +1,10 @@
 //! Handlers for drafts of orders and their signatures.
 
-use lucia_people::calls::on;
-use lucia_people::jobs::is_body_owner_only;
-use lucia_people::owner_api::{DraftView, DraftsView, StateOrdersView};
-use lucia_people::read_only::ReadScope;
-use lucia_people::states::StatesView;
+use lucia_people::api::calls::on;
+use lucia_people::api::jobs::is_body_owner_only;
+use lucia_people::api::owner_api::{DraftView, DraftsView, StateOrdersView};
+use lucia_people::api::read_only::ReadScope;
+use lucia_people::api::states::StatesView;
 use lucia_proto::base::code::Code;
 use lucia_proto::orders::OrderHead;
 use lucia_proto::owners::owner::Role;

@@ -1,9 +1,9 @@
 //! Handlers for owners: challenges, applications, and the roster and node names signed by the worker.
 
-use lucia_people::audit::AuditActor;
-use lucia_people::calls::{CallerView, on};
-use lucia_people::join_tokens::JoinTokensView;
-use lucia_people::owner_api::{ApplicationReceipt, NamesView, RosterView};
+use lucia_people::api::audit::AuditActor;
+use lucia_people::api::calls::{CallerView, on};
+use lucia_people::api::join_tokens::JoinTokensView;
+use lucia_people::api::owner_api::{ApplicationReceipt, NamesView, RosterView};
 use lucia_proto::base::challenge::{Challenge, Scope};
 
 use super::request::CheckedCall;

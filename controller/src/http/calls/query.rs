@@ -85,7 +85,7 @@ fn invalid_query_refusal(accepted: &[QueryParam]) -> Refusal {
 
 #[cfg(test)]
 mod tests {
-    use lucia_people::calls::PeopleCall;
+    use lucia_people::api::calls::PeopleCall;
     use lucia_proto::base::names::Hostname;
 
     use super::*;

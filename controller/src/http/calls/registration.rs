@@ -1,9 +1,9 @@
 //! Handlers for `/register`, and for what owners decide about announced machines and plain tokens.
 
 use http::StatusCode;
-use lucia_people::calls::on;
-use lucia_people::host_api::OnboardingView;
-use lucia_people::join_tokens::JoinTokensView;
+use lucia_people::api::calls::on;
+use lucia_people::api::host_api::OnboardingView;
+use lucia_people::api::join_tokens::JoinTokensView;
 use lucia_proto::node::first_contact::{Pending, PendingState};
 
 use super::fleet::get_onboarding;

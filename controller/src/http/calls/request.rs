@@ -4,8 +4,8 @@ use std::net::IpAddr;
 use std::pin::Pin;
 
 use http::{HeaderMap, Response, StatusCode};
-use lucia_people::read_only::ReadScope;
-use lucia_people::scripts::ScriptName;
+use lucia_people::api::read_only::ReadScope;
+use lucia_people::api::scripts::ScriptName;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::calls::Call;

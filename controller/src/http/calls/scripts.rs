@@ -1,7 +1,7 @@
 //! Saved scripts.
 
-use lucia_people::calls::on;
-use lucia_people::scripts::{ScriptView, ScriptsView};
+use lucia_people::api::calls::on;
+use lucia_people::api::scripts::{ScriptView, ScriptsView};
 
 use super::request::CheckedCall;
 use crate::http::state::{AppState, run_blocking};

@@ -1,9 +1,9 @@
 //! Signing in to the page, its sessions and passkeys.
 
 use http::header::{self, HeaderValue};
-use lucia_people::calls::on;
-use lucia_people::read_only::ReadOnlyView;
-use lucia_people::sign_in::{PasskeyReceipt, PasskeyView, PasskeysView, SessionsView};
+use lucia_people::api::calls::on;
+use lucia_people::api::read_only::ReadOnlyView;
+use lucia_people::api::sign_in::{PasskeyReceipt, PasskeyView, PasskeysView, SessionsView};
 
 use super::request::{CheckedCall, json_ok};
 use crate::http::answer::HttpAnswer;

@@ -1,7 +1,7 @@
 //! What nodes report of their stacks, and the archives of deploys.
 
-use lucia_people::stacks::{ArchiveChunk, StacksView};
-use lucia_people::uploads::CHUNK_MAX;
+use lucia_people::api::stacks::{ArchiveChunk, StacksView};
+use lucia_people::api::uploads::CHUNK_MAX;
 use lucia_proto::base::bytes::Base64;
 
 use super::request::CheckedCall;

@@ -1,7 +1,7 @@
 //! Handlers that list, create and remove automation tokens.
 
-use lucia_people::calls::on;
-use lucia_people::token::{CreatedToken, TokensView};
+use lucia_people::api::calls::on;
+use lucia_people::api::token::{CreatedToken, TokensView};
 
 use super::request::CheckedCall;
 use crate::http::state::{AppState, run_blocking};

@@ -1,8 +1,8 @@
 //! The fleet's updates, and rollouts.
 
-use lucia_people::calls::on;
-use lucia_people::updates::UpdatesView;
-use lucia_people::waves::RolloutView;
+use lucia_people::api::calls::on;
+use lucia_people::api::updates::UpdatesView;
+use lucia_people::api::waves::RolloutView;
 
 use super::request::CheckedCall;
 use crate::http::state::{AppState, run_blocking};

@@ -1,6 +1,6 @@
 //! The bounds of lists and plain strings, which their Rust types do not express. The numbers come from the code.
 
-use lucia_people::host_api::{ERASE, EVENTS_PER_ANSWER_MAX};
+use lucia_people::api::host_api::{ERASE, EVENTS_PER_ANSWER_MAX};
 use lucia_proto::base::limits::{
     ADDRESSES_PER_INTERFACE_MAX, AUDIT_PER_ANSWER_MAX, CLIENT_DATA_MAX, CPUS_MAX, DISK_BYTES_MAX, DISKS_MAX,
     DRAFTS_MAX, DRAFTS_PER_ANSWER_MAX, GPUS_MAX, HOST_BODY_MAX, INSTANCES_MAX, INTERFACES_MAX, MACHINES_MAX,
@@ -35,7 +35,7 @@ pub(super) fn member_bound(type_name: &str, key: &str) -> Option<Value> {
         ("ApproveForm", "confirmation") => json!({"const": ERASE}),
         ("CountersView", "refusals") => json!({"propertyNames": {"$ref": "#/components/schemas/Code"}}),
         ("StatusView" | "ControllerView", "version") => chars(64),
-        ("FailoverView", "controllers") => items(lucia_people::failover::CONTROLLERS_MAX),
+        ("FailoverView", "controllers") => items(lucia_people::api::failover::CONTROLLERS_MAX),
         ("FailoverView", "relayProblem") | ("ControllerView", "problem") => chars(4096),
         ("Application" | "ReadOnlyForm" | "NodeStacks", "publicKeyPem") => chars(PUBLIC_KEY_PEM_MAX),
         ("Application", "signature") => json!({"maxLength": 88, "pattern": SIGNATURE}),
@@ -47,7 +47,7 @@ pub(super) fn member_bound(type_name: &str, key: &str) -> Option<Value> {
         ("DraftLine", "outcomes") => items(2 * ORDER_NODES_MAX),
         ("DraftLine", "gone" | "stages") => items(ORDER_NODES_MAX),
         ("NodeLine", "unmeasuredDisks") => items(lucia_proto::node::usage::DISKS_LISTED_MAX),
-        ("NodeLine", "ignoredDisks") => items(lucia_people::labels::LABELS_MAX),
+        ("NodeLine", "ignoredDisks") => items(lucia_people::api::labels::LABELS_MAX),
         ("NodeLine", "recordConflicts") | ("NodeView", "records") => items(2),
         ("OrdersHeld", "waiting" | "differences" | "stackProblems") => items(PENDING_ORDERS_LISTED_MAX),
         ("Draft", "intentJson") => chars(ORDER_MAX),
@@ -65,8 +65,8 @@ pub(super) fn member_bound(type_name: &str, key: &str) -> Option<Value> {
         ("UpdatesView" | "RolloutForm", "nodes") => items(MACHINES_MAX),
         ("Updates", "packages") => items(UPDATE_PACKAGES_MAX),
         ("UpdatesLine", "otherUpgraders") => items(4),
-        ("HistoryView", "points") => items(lucia_people::history::POINTS_MAX),
-        ("RolloutView", "waves") | ("RolloutDrafts", "drafts") => items(lucia_people::waves::ROLLOUT_ORDERS_MAX),
+        ("HistoryView", "points") => items(lucia_people::api::history::POINTS_MAX),
+        ("RolloutView", "waves") | ("RolloutDrafts", "drafts") => items(lucia_people::api::waves::ROLLOUT_ORDERS_MAX),
         ("RolloutForm", "first" | "then") => chars(32),
         ("WaveView", "why") => chars(4096),
         ("LogView", "lines") => items(LOG_LINES_MAX),
@@ -76,7 +76,7 @@ pub(super) fn member_bound(type_name: &str, key: &str) -> Option<Value> {
         ("LabelsView", "nodes") => items(MACHINES_MAX),
         // Only the body's size bounds it, and a key takes at least four bytes there.
         ("LabelsForm", "remove") => items(HOST_BODY_MAX / 4),
-        ("ScriptsView", "scripts") => items(lucia_people::scripts::SCRIPTS_MAX),
+        ("ScriptsView", "scripts") => items(lucia_people::api::scripts::SCRIPTS_MAX),
         ("AuditView", "entries") => items(AUDIT_PER_ANSWER_MAX),
         ("ErrorText", "message") => chars(4096),
         _ => return None,

@@ -11,8 +11,8 @@ pub(super) mod validate;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lucia_people::calls::{Access, PeopleCall, ReadOnlyRule, RequiredCredential};
-use lucia_people::sign_in::SESSION_COOKIE;
+use lucia_people::api::calls::{Access, PeopleCall, ReadOnlyRule, RequiredCredential};
+use lucia_people::api::sign_in::SESSION_COOKIE;
 use lucia_proto::base::challenge::NEXT_CHALLENGE_HEADER;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::limits::{CHALLENGE_LIFETIME, OWNER_PROOF_HEADER_MAX};

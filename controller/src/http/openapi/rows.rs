@@ -1,6 +1,6 @@
 //! Details of a call's description that its row only implies.
 
-use lucia_people::calls::{Access, PeopleCall, RequiredCredential};
+use lucia_people::api::calls::{Access, PeopleCall, RequiredCredential};
 use lucia_proto::base::code::Code;
 use lucia_proto::calls::QueryParam;
 use serde_json::{Value, json};

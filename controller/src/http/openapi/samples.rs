@@ -1,31 +1,33 @@
 //! A sample of every type that people send or receive, with all optional members set.
 
-use lucia_people::agents::AgentsView;
-use lucia_people::alerts::{
+use lucia_people::api::agents::AgentsView;
+use lucia_people::api::alerts::{
     AlertsView, ConnectForm, ConnectorReport, MuteForm, MuteView, Notification, TestForm, TestRequest,
 };
-use lucia_people::announcements::{AnnouncementApproval, PlainTokenForm};
-use lucia_people::audit::AuditView;
-use lucia_people::connector::{FleetSnapshot, ReportReceipt};
-use lucia_people::history::HistoryView;
-use lucia_people::host_api::{
+use lucia_people::api::announcements::{AnnouncementApproval, PlainTokenForm};
+use lucia_people::api::audit::AuditView;
+use lucia_people::api::connector::{FleetSnapshot, ReportReceipt};
+use lucia_people::api::history::HistoryView;
+use lucia_people::api::host_api::{
     ApproveForm, EventsView, KeepInstanceForm, NodeView, NodesView, OnboardingView, OpenWindow, RenameForm, StatusView,
 };
-use lucia_people::jobs::{ProgressView, QueryForm, QueryView, ResultView, ResultsView};
-use lucia_people::join_tokens::JoinTokensView;
-use lucia_people::labels::{LabelsForm, LabelsView};
-use lucia_people::owner_api::{
+use lucia_people::api::jobs::{ProgressView, QueryForm, QueryView, ResultView, ResultsView};
+use lucia_people::api::join_tokens::JoinTokensView;
+use lucia_people::api::labels::{LabelsForm, LabelsView};
+use lucia_people::api::owner_api::{
     ApplicationReceipt, DraftForm, DraftView, DraftsView, NamesView, RosterView, StateOrdersView,
 };
-use lucia_people::read_only::{ReadOnlyForm, ReadOnlyView};
-use lucia_people::scripts::{ScriptForm, ScriptView, ScriptsView};
-use lucia_people::sign_in::{PasskeyForm, PasskeyReceipt, PasskeyView, PasskeysView, SessionsView, SignIn, SignedIn};
-use lucia_people::stacks::{ArchiveChunk, StacksView};
-use lucia_people::states::{StatesView, WorkerTimeView};
-use lucia_people::token::{CreatedToken, TokenForm, TokensView};
-use lucia_people::updates::UpdatesView;
-use lucia_people::uploads::{UploadChunk, UploadView};
-use lucia_people::waves::{RolloutDrafts, RolloutForm, RolloutView};
+use lucia_people::api::read_only::{ReadOnlyForm, ReadOnlyView};
+use lucia_people::api::scripts::{ScriptForm, ScriptView, ScriptsView};
+use lucia_people::api::sign_in::{
+    PasskeyForm, PasskeyReceipt, PasskeyView, PasskeysView, SessionsView, SignIn, SignedIn,
+};
+use lucia_people::api::stacks::{ArchiveChunk, StacksView};
+use lucia_people::api::states::{StatesView, WorkerTimeView};
+use lucia_people::api::token::{CreatedToken, TokenForm, TokensView};
+use lucia_people::api::updates::UpdatesView;
+use lucia_people::api::uploads::{UploadChunk, UploadView};
+use lucia_people::api::waves::{RolloutDrafts, RolloutForm, RolloutView};
 use lucia_proto::base::challenge::Challenge;
 use lucia_proto::base::code::ErrorBody;
 use lucia_proto::base::time::UnixTime;

@@ -1,6 +1,6 @@
 //! The schemas that `schemars` derives, narrowed to what our strict JSON carries and given their bounds.
 
-use lucia_people::calls::PeopleCall;
+use lucia_people::api::calls::PeopleCall;
 use lucia_proto::base::code::ErrorBody;
 use schemars::generate::SchemaSettings;
 use schemars::transform::RecursiveTransform;
@@ -26,7 +26,7 @@ pub(super) fn schema_names(call: PeopleCall) -> (Option<String>, String) {
 pub(super) fn all() -> Map<String, Value> {
     let mut generator = generator();
     generator.subschema_for::<ErrorBody>();
-    generator.subschema_for::<lucia_people::alerts::Notification>();
+    generator.subschema_for::<lucia_people::api::alerts::Notification>();
     for call in PeopleCall::ALL {
         call.schemas(&mut generator);
     }

@@ -1,6 +1,6 @@
 //! The limits of an answer, in time and in bytes.
 
-use lucia_people::host_api::HOST_ANSWER_MAX;
+use lucia_people::api::host_api::HOST_ANSWER_MAX;
 use lucia_proto::base::limits::ANSWER_MAX;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::watch;

@@ -2,7 +2,7 @@
 //!
 //! The unit's `MemoryMax=` is [`UNIT_MAX`]. A test compares the two, and the default settings leave a fifth of it free.
 
-use lucia_people::scripts::SCRIPTS_MAX;
+use lucia_people::api::scripts::SCRIPTS_MAX;
 use lucia_proto::base::limits::{
     DISCOVER_REPORT_MAX, DRAFTS_BYTES_MAX, INVENTORY_ASSURED, INVENTORY_SHARED_MAX, MACHINE_ROW_MAX, REPORT_MAX,
     SCRIPT_MAX, STATUS_ASSURED, STATUS_SHARED_MAX, TASK_ROW_MAX,

@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
 
-use lucia_people::name_order::natural_sort_key;
+use lucia_people::text::name_order::natural_sort_key;
 
 use super::row::{COUNTS, NodeListRow, OPTIONAL_COLUMNS};
 use crate::page::words::NOTHING;

@@ -1,7 +1,7 @@
 //! The documents about scripts and restarts.
 
-use lucia_people::jobs::{NodeProgress, ProgressView};
-use lucia_people::waves::{RolloutView, WaveRules};
+use lucia_people::api::jobs::{NodeProgress, ProgressView};
+use lucia_people::api::waves::{RolloutView, WaveRules};
 use lucia_proto::node::output::OutputBuffer;
 use lucia_proto::orders::{Draft, Exec, Interpreter, Script};
 

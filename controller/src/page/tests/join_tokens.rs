@@ -1,7 +1,7 @@
 //! Samples for the page of join tokens.
 
-use lucia_people::announcements::PlainTokenView;
-use lucia_people::join_tokens::{RefusedJoin, Unprovisioned};
+use lucia_people::api::announcements::PlainTokenView;
+use lucia_people::api::join_tokens::{RefusedJoin, Unprovisioned};
 use lucia_proto::orders::JoinTokenTerms;
 use lucia_proto::orders::join_tokens::{ClaimRefusal, JoinTokenState, ListedJoinToken};
 use lucia_proto::pki::key::Base64PublicKey;

@@ -1,6 +1,6 @@
 //! Orders and Audit: folding, filters and the export.
 
-use lucia_people::waves::{WaveState, WaveView};
+use lucia_people::api::waves::{WaveState, WaveView};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::orders::OrderId;
 

@@ -1,6 +1,6 @@
 //! The list of servers, and what a server's document says about outages and its system.
 
-use lucia_people::updates::UpdatesLine;
+use lucia_people::api::updates::UpdatesLine;
 use lucia_proto::base::ids::NodeId;
 use serde_json::json;
 
@@ -58,7 +58,8 @@ fn list_names_the_controllers_and_a_missing_standby() {
         let view =
             serde_json::json!({"controllers": controllers, "relayProblem": relay_problem, "isSynchronous": true});
         let view = serde_json::from_value(view).unwrap();
-        let (onboarding, findings) = (onboarding(vec![]), lucia_people::alerts::findings::failover_findings(&view));
+        let (onboarding, findings) =
+            (onboarding(vec![]), lucia_people::api::alerts::findings::failover_findings(&view));
         render(&ServersPage::new(frame("/"), &onboarding, &[]).with_failover((Some(view), findings))).unwrap()
     };
     let healthy = list("standby", None);

@@ -4,7 +4,7 @@
 use std::fmt::Write as _;
 
 use expect_test::expect_file;
-use lucia_people::announcements::AnnouncementView;
+use lucia_people::api::announcements::AnnouncementView;
 use lucia_proto::node::inventory::InventoryFields;
 use lucia_proto::node::phase::MachinePhase;
 use lucia_proto::node::registration::MachineCa;

@@ -15,7 +15,7 @@ fn permanent_worker_refusal_replaces_the_signing_hint() {
         |machine: &MachineView| render(&MachinePage::new(frame("/devices/{id}"), machine, Some(&line))).unwrap();
     let sign = format!("luciactl sign {}", line.code);
     assert!(document(&machine).contains(&sign));
-    machine.task.as_mut().unwrap().refused = lucia_people::host_api::Message::from_str_lossy(text);
+    machine.task.as_mut().unwrap().refused = lucia_people::api::host_api::Message::from_str_lossy(text);
     let refused = document(&machine);
     assert!(refused.contains("web-1 is reserved") && !refused.contains(&sign), "{refused}");
 }
@@ -28,7 +28,7 @@ fn new_node_needs_no_attention_at_first() {
     // As the worker issues it.
     row.line.certificate_expires_at = Some(time(NOW).minus(LEAF_BACKDATE).plus(LEAF_LIFETIME));
     (row.line.state, row.line.last_seen_at, row.orders) = (Liveness::AwaitingHeartbeat, None, None);
-    let asks: lucia_people::host_api::NodeOrderStatus =
+    let asks: lucia_people::api::host_api::NodeOrderStatus =
         from_json(r#"{"bundleVersion":1,"rosterVersion":4,"rosterNewest":5,"asks":true}"#);
     for (state, orders) in [(Liveness::AwaitingHeartbeat, None), (Liveness::Online, Some(asks))] {
         (row.line.state, row.orders) = (state, orders);

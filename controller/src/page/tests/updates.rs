@@ -1,7 +1,7 @@
 //! The documents about updates, logs and usage.
 
-use lucia_people::history::HistoryView;
-use lucia_people::updates::UpdatesLine;
+use lucia_people::api::history::HistoryView;
+use lucia_people::api::updates::UpdatesLine;
 use lucia_proto::node::heartbeat::Updates;
 use serde_json::json;
 

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use lucia_people::diagnosis::{NextStep, RemovalSummary};
-use lucia_people::display;
+use lucia_people::text::display;
 
 use super::*;
 
-pub(super) fn token() -> lucia_people::token::TokenView {
+pub(super) fn token() -> lucia_people::api::token::TokenView {
     from_json(&format!(
         r#"{{"code":"0123-4567-89ab","name":"prometheus","owner":"alice","scopes":["status","nodes"],"addedAt":"{0}",
         "expiresAt":"{1}"}}"#,
@@ -128,7 +128,7 @@ fn the_list_counts_what_a_servers_document_lists() {
 
 #[test]
 fn tokens_are_listed_with_add_and_remove_actions() {
-    let with = |tokens: &[lucia_people::token::TokenView]| {
+    let with = |tokens: &[lucia_people::api::token::TokenView]| {
         render(&AccountPage::new(frame("/account"), "c.test", &[], &[], None).with_cli_sessions_and_tokens(&[], tokens))
             .unwrap()
     };
@@ -144,7 +144,7 @@ fn tokens_are_listed_with_add_and_remove_actions() {
 pub(super) fn nobody_left() -> DraftLine {
     let node_id = OrderWorld::new(time(NOW)).node.node_id.clone();
     let hostname = Some("web-1".parse().unwrap());
-    let gone = lucia_people::owner_api::RemovedNode { node_id, hostname, removed_at: Some(time(NOW - 60)) };
+    let gone = lucia_people::api::owner_api::RemovedNode { node_id, hostname, removed_at: Some(time(NOW - 60)) };
     DraftLine { outcomes: Vec::new(), stages: Vec::new(), gone: vec![gone], ..draft_line(DraftState::NobodyLeft) }
 }
 

@@ -9,9 +9,9 @@ mod requester;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use lucia_people::audit::{AuditActor, AuditEntry, AuditView};
-use lucia_people::scripts::AuditedScript;
-use lucia_people::token::TokenName;
+use lucia_people::api::audit::{AuditActor, AuditEntry, AuditView};
+use lucia_people::api::scripts::AuditedScript;
+use lucia_people::api::token::TokenName;
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::bounded::{Text, Version};
 use lucia_proto::base::digest::Digest;

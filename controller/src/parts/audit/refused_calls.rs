@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use lucia_people::audit::AuditEntry;
+use lucia_people::api::audit::AuditEntry;
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::limits::REFUSED_LINES_PER_MINUTE;
 

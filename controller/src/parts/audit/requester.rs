@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use lucia_people::audit::AuditVia;
+use lucia_people::api::audit::AuditVia;
 use lucia_proto::files::journal::EventActor;
 use lucia_proto::owners::owner::{OwnerId, OwnerName};
 

@@ -5,7 +5,7 @@
 
 use lucia_daemon::random;
 use lucia_durable::crash_point;
-use lucia_people::host_api::{ApproveForm, Minutes, RenameForm};
+use lucia_people::api::host_api::{ApproveForm, Minutes, RenameForm};
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::{NodeId, TaskId};

@@ -8,7 +8,7 @@ mod view;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use lucia_people::host_api::WorkerView;
+use lucia_people::api::host_api::WorkerView;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::INVENTORY_CHANGE_INTERVAL;
 use lucia_proto::base::time::Clock;

@@ -1,6 +1,6 @@
 //! Views of machines that are not nodes yet, and of requests that wait for the worker.
 
-use lucia_people::host_api::{MachineTwin, MachineView, Message, NodeLine, OnboardingView, RenameStep, TaskView};
+use lucia_people::api::host_api::{MachineTwin, MachineView, Message, NodeLine, OnboardingView, RenameStep, TaskView};
 use lucia_proto::base::limits::RENEW_UNDER;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::journal::{Journal, MachineRow};

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use lucia_people::node_status::OFFLINE_AFTER;
+use lucia_people::diagnosis::node_status::OFFLINE_AFTER;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::extensions::Extensions;

@@ -1,7 +1,7 @@
 //! Frozen identities: recording them in the journal, and applying the operator's decision.
 
 use lucia_daemon::random;
-use lucia_people::host_api::KeepInstanceForm;
+use lucia_people::api::host_api::KeepInstanceForm;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::{NodeId, StartId};
 use lucia_proto::base::text::escape;

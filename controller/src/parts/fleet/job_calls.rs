@@ -5,7 +5,7 @@
 
 use std::net::IpAddr;
 
-use lucia_people::jobs::WaitReason;
+use lucia_people::api::jobs::WaitReason;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::{NodeId, StartId};
 use lucia_proto::base::json;

@@ -3,13 +3,13 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use lucia_people::agents::{AgentLine, AgentUpdate, AgentsView, versions_with_several_builds};
+use lucia_people::api::agents::{AgentLine, AgentUpdate, AgentsView, versions_with_several_builds};
+use lucia_people::api::host_api::{NodeLine, NodeOrderStatus, NodeView, Rename, Sample};
+use lucia_people::api::runtime::RuntimeView;
+use lucia_people::api::stacks::NodeStacks;
+use lucia_people::api::updates::{UpdatesLine, UpdatesView};
 use lucia_people::diagnosis::RefusedOrder;
-use lucia_people::host_api::{NodeLine, NodeOrderStatus, NodeView, Rename, Sample};
-use lucia_people::name_order::natural_sort_key;
-use lucia_people::runtime::RuntimeView;
-use lucia_people::stacks::NodeStacks;
-use lucia_people::updates::{UpdatesLine, UpdatesView};
+use lucia_people::text::name_order::natural_sort_key;
 use lucia_proto::base::bounded::Label;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;

@@ -13,9 +13,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use lucia_daemon::failure::Failure;
-use lucia_people::jobs::ProgressView;
-use lucia_people::name_order::natural_sort_key;
-use lucia_people::waves::RolloutView;
+use lucia_people::api::jobs::ProgressView;
+use lucia_people::api::waves::RolloutView;
+use lucia_people::text::name_order::natural_sort_key;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use lucia_daemon::random;
-use lucia_people::jobs::{LogView, QueryForm, QueryView, WaitReason};
+use lucia_people::api::jobs::{LogView, QueryForm, QueryView, WaitReason};
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::bounded::Text;
 use lucia_proto::base::code::Code;

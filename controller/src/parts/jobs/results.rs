@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use lucia_people::jobs::{RESULTS_PAGE_BYTES, ResultView, ResultsView};
+use lucia_people::api::jobs::{RESULTS_PAGE_BYTES, ResultView, ResultsView};
 use lucia_proto::base::code::Code;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;

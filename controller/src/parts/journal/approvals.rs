@@ -1,6 +1,6 @@
 //! What an operator approves: this key, on this hardware, under this name, onto this disk, or as it runs.
 
-use lucia_people::host_api::{ApproveForm, ERASE};
+use lucia_people::api::host_api::{ApproveForm, ERASE};
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::{NodeId, TaskId};

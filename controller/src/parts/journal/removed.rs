@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lucia_people::host_api::{EventLine, EventsView};
+use lucia_people::api::host_api::{EventLine, EventsView};
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::bounded::Label;
 use lucia_proto::base::ids::NodeId;

@@ -6,9 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use lucia_people::audit::{AuditActor, AuditEntry};
-use lucia_people::host_api::{KeepInstanceForm, NodeOrderStatus, RenameForm};
-use lucia_people::labels::Labels;
+use lucia_people::api::audit::{AuditActor, AuditEntry};
+use lucia_people::api::host_api::{KeepInstanceForm, NodeOrderStatus, RenameForm};
+use lucia_people::api::labels::Labels;
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::bounded::Version;
 use lucia_proto::base::challenge::Nonce;

@@ -7,12 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use lucia_daemon::random;
-use lucia_people::audit::{AuditActor, AuditEntry, AuditVia};
-use lucia_people::diagnosis::WipeState;
-use lucia_people::order_state::DraftState;
-use lucia_people::owner_api::{
+use lucia_people::api::audit::{AuditActor, AuditEntry, AuditVia};
+use lucia_people::api::order_state::DraftState;
+use lucia_people::api::owner_api::{
     DraftForm, DraftLine, DraftView, DraftsView, RemovedNode, StageOnNode, StateOrder, StateOrdersView,
 };
+use lucia_people::diagnosis::WipeState;
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::bounded::Label;
 use lucia_proto::base::challenge::Nonce;

@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use lucia_people::audit::{AuditActor, AuditEntry};
-use lucia_people::jobs::{AuditedJob, NodeProgress, ProgressView, WaitReason};
-use lucia_people::order_state::NodeStage;
+use lucia_people::api::audit::{AuditActor, AuditEntry};
+use lucia_people::api::jobs::{AuditedJob, NodeProgress, ProgressView, WaitReason};
+use lucia_people::api::order_state::NodeStage;
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::bounded::Text;
 use lucia_proto::base::ids::NodeId;

@@ -7,8 +7,8 @@
 
 use std::time::Duration;
 
+use lucia_people::api::order_state::{DraftState, NodeStage};
 use lucia_people::diagnosis::WipeState;
-use lucia_people::order_state::{DraftState, NodeStage};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::{ORDER_LIFETIME_MAX, SPLIT_OFFERED};
 use lucia_proto::base::time::UnixTime;

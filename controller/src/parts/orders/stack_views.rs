@@ -1,7 +1,7 @@
 //! The stacks that nodes report, and the files of their revisions, as people see them.
 
-use lucia_people::labels::Labels;
-use lucia_people::stacks::{StackProblem, StacksView};
+use lucia_people::api::labels::Labels;
+use lucia_people::api::stacks::{StackProblem, StacksView};
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::PENDING_ORDERS_LISTED_MAX;

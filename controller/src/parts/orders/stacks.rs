@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lucia_people::labels::{LabelSelector, Labels};
-use lucia_people::stacks::StackProblem;
+use lucia_people::api::labels::{LabelSelector, Labels};
+use lucia_people::api::stacks::StackProblem;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::orders::{Body, OrderId, StackAction, StackDeploy, StackOrder};
 use lucia_proto::stacks::names::StackName;

@@ -2,7 +2,7 @@
 
 use std::mem::discriminant;
 
-use lucia_people::states::{NodeStates, StateCondition, StateLine, StatesView};
+use lucia_people::api::states::{NodeStates, StateCondition, StateLine, StatesView};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::{HEARTBEAT_FRESH, PENDING_ORDERS_LISTED_MAX};
 use lucia_proto::base::names::Hostname;

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use lucia_people::states::{StateCondition, StateLine};
+use lucia_people::api::states::{StateCondition, StateLine};
 use lucia_proto::base::bounded::Version;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;

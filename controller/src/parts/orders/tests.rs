@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use lucia_durable::crash_point::{crash_at, record};
-use lucia_people::order_state::DraftState;
-use lucia_people::owner_api::DraftLine;
+use lucia_people::api::order_state::DraftState;
+use lucia_people::api::owner_api::DraftLine;
 use lucia_proto::base::challenge::Nonce;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::limits::{ORDER_AHEAD, ORDER_LIFETIME_MAX};

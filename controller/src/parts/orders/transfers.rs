@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use lucia_people::uploads::{UploadChunk, UploadView, release_option};
+use lucia_people::api::uploads::{UploadChunk, UploadView, release_option};
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;

@@ -1,7 +1,7 @@
 //! Whether a wave may start: a pure function of its rollout's orders, the nodes' heartbeats and the time.
 
-use lucia_people::jobs::WaitReason;
-use lucia_people::order_state::JobVerdict;
+use lucia_people::api::jobs::WaitReason;
+use lucia_people::api::order_state::JobVerdict;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::liveness::Liveness;

@@ -5,11 +5,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use lucia_people::audit::{AuditActor, AuditEntry};
-use lucia_people::name_order::natural_sort_key;
-use lucia_people::owner_api::DraftForm;
-use lucia_people::uploads::release_option;
-use lucia_people::waves::{BadPlan, RolloutDrafts, RolloutForm, WaveRules, WaveState, WaveView, split_into_waves};
+use lucia_people::api::audit::{AuditActor, AuditEntry};
+use lucia_people::api::owner_api::DraftForm;
+use lucia_people::api::uploads::release_option;
+use lucia_people::api::waves::{BadPlan, RolloutDrafts, RolloutForm, WaveRules, WaveState, WaveView, split_into_waves};
+use lucia_people::text::name_order::natural_sort_key;
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;

@@ -5,8 +5,8 @@
 
 use std::net::IpAddr;
 
-use lucia_people::audit::{AuditActor, AuditEntry};
-use lucia_people::owner_api::ApplicationReceipt;
+use lucia_people::api::audit::{AuditActor, AuditEntry};
+use lucia_people::api::owner_api::ApplicationReceipt;
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::bounded::Version;
 use lucia_proto::base::code::Code;

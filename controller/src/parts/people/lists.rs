@@ -3,7 +3,7 @@
 
 use std::sync::{Arc, RwLock};
 
-use lucia_people::owner_api::NamesView;
+use lucia_people::api::owner_api::NamesView;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::LIST_FILE_MAX;

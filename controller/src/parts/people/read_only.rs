@@ -5,7 +5,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use lucia_people::read_only::{ReadOnlyView, ReadScope};
+use lucia_people::api::read_only::{ReadOnlyView, ReadScope};
 use lucia_proto::base::limits::{SESSION_LIFETIME, SESSIONS_PER_OWNER_MAX};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::owners::owner::{OwnerId, OwnerName, Role};

@@ -6,9 +6,9 @@ use std::net::IpAddr;
 use std::sync::{Arc, MutexGuard};
 
 use lucia_durable::DirError;
-use lucia_people::audit::{AuditActor, AuditEntry};
-use lucia_people::owner_api::RosterView;
-use lucia_people::read_only::ReadScope;
+use lucia_people::api::audit::{AuditActor, AuditEntry};
+use lucia_people::api::owner_api::RosterView;
+use lucia_people::api::read_only::ReadScope;
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::challenge::Scope;
 use lucia_proto::base::digest::Digest;

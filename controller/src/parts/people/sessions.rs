@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use lucia_people::sign_in::SessionView;
+use lucia_people::api::sign_in::SessionView;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::{SESSION_IDLE, SESSION_LIFETIME, SESSIONS_PER_OWNER_MAX};
 use lucia_proto::base::time::UnixTime;

@@ -8,9 +8,11 @@ use std::net::IpAddr;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use lucia_daemon::random;
-use lucia_people::audit::{AuditActor, AuditEntry};
-use lucia_people::read_only::{ReadOnlyForm, ReadOnlyView};
-use lucia_people::sign_in::{PasskeyForm, PasskeyReceipt, PasskeyView, PasskeysView, SessionsView, SignIn, SignedIn};
+use lucia_people::api::audit::{AuditActor, AuditEntry};
+use lucia_people::api::read_only::{ReadOnlyForm, ReadOnlyView};
+use lucia_people::api::sign_in::{
+    PasskeyForm, PasskeyReceipt, PasskeyView, PasskeysView, SessionsView, SignIn, SignedIn,
+};
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::challenge::Scope;
 use lucia_proto::base::code::Code;

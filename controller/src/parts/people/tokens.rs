@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use lucia_daemon::random;
-use lucia_people::token::{CreatedToken, TokenForm, TokenName, TokenScopes, TokenSecret, TokenView, TokensView};
+use lucia_people::api::token::{CreatedToken, TokenForm, TokenName, TokenScopes, TokenSecret, TokenView, TokensView};
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::limits::{TOKEN_CALLS_PER_SECOND, TOKENS_PER_OWNER_MAX};

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use lucia_people::announcements::{PLAIN_TOKENS_MAX, PlainTokenForm, PlainTokenView};
+use lucia_people::api::announcements::{PLAIN_TOKENS_MAX, PlainTokenForm, PlainTokenView};
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::bounded::Version;
 use lucia_proto::base::code::Code;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use lucia_people::agents::{AgentLine, Obstacle};
+use lucia_people::api::agents::{AgentLine, Obstacle};
 use lucia_people::diagnosis::{Finding, describe_agent_trial};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::extensions::Extensions;

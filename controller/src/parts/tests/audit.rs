@@ -1,9 +1,9 @@
 //! The audit log on disk: written before the answer, intact after every crash, and required for every change.
 
 use lucia_durable::crash_point::{StepFate, crash_at, decide_with, fail_at, record};
-use lucia_people::audit::AuditError;
-use lucia_people::audit::{AuditActor, AuditEntry, AuditVia, verify_whole_log};
-use lucia_people::host_api::Minutes;
+use lucia_people::api::audit::AuditError;
+use lucia_people::api::audit::{AuditActor, AuditEntry, AuditVia, verify_whole_log};
+use lucia_people::api::host_api::Minutes;
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::limits::AUDIT_PER_ANSWER_MAX;

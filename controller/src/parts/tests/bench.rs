@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use lucia_people::host_api::{ApproveForm, Minutes};
+use lucia_people::api::host_api::{ApproveForm, Minutes};
 use lucia_proto::base::bounded::{Text, Version};
 use lucia_proto::base::challenge::{Challenge, Scope};
 use lucia_proto::base::code::Code;

@@ -1,7 +1,7 @@
 //! Orders that the controller drafts for an owner at the page.
 
-use lucia_people::audit::AuditVia;
-use lucia_people::owner_api::DraftForm;
+use lucia_people::api::audit::AuditVia;
+use lucia_people::api::owner_api::DraftForm;
 use lucia_proto::base::code::Code;
 use lucia_proto::orders::{OrderKind, Terms};
 

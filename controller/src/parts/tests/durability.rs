@@ -215,7 +215,10 @@ fn commit_with_unknown_result_blocks_changes_until_restart() {
     assert_eq!(refusal_code(other.discover(&world)), Some(Code::PersistenceFailed));
     assert_eq!(
         refusal_code(
-            world.parts.enrollment.open_discovery_window(lucia_people::host_api::Minutes::new(1).unwrap(), OPERATOR)
+            world
+                .parts
+                .enrollment
+                .open_discovery_window(lucia_people::api::host_api::Minutes::new(1).unwrap(), OPERATOR)
         ),
         Some(Code::PersistenceFailed)
     );

@@ -300,7 +300,7 @@ fn removed_node_leaves_nothing_to_inherit() {
     let mut next = Machine::new(2);
     next.node.hostname = machine.node.hostname.clone();
     next.discover(&world).unwrap();
-    let form = lucia_people::host_api::ApproveForm { replaces: Some(id.clone()), ..next.form() };
+    let form = lucia_people::api::host_api::ApproveForm { replaces: Some(id.clone()), ..next.form() };
     world.parts.enrollment.approve_installation(next.id(), &form, OPERATOR).unwrap();
     assert_eq!(refusal_code(machine.heartbeat(&world)), Some(Code::NodeIdentityInvalid));
     // The same machine must be approved again. Its former certificate is not enough.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt as _;
 
 use lucia_durable::crash_point::crash_at;
-use lucia_people::audit::verify_whole_log;
+use lucia_people::api::audit::verify_whole_log;
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::digest::Digest;
 

@@ -8,10 +8,10 @@ mod saved;
 mod stacks;
 mod waves;
 
-use lucia_people::audit::AuditEntry;
-use lucia_people::jobs::{NodeProgress, WaitReason};
-use lucia_people::order_state::{DraftState, NodeStage};
-use lucia_people::uploads::UploadChunk;
+use lucia_people::api::audit::AuditEntry;
+use lucia_people::api::jobs::{NodeProgress, WaitReason};
+use lucia_people::api::order_state::{DraftState, NodeStage};
+use lucia_people::api::uploads::UploadChunk;
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::bytes::Base64;
 use lucia_proto::base::challenge::Nonce;

@@ -1,7 +1,7 @@
 //! A machine that runs joins as it is: a kind of approval of its own, with no disk.
 
+use lucia_people::api::host_api::ApproveForm;
 use lucia_people::diagnosis::Finding;
-use lucia_people::host_api::ApproveForm;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::node::inventory::{InventoryFields, RunningSystem};

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use lucia_people::host_api::Minutes;
+use lucia_people::api::host_api::Minutes;
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::time::{Clock, ManualClock, UnixTime};
 use lucia_proto::files::journal::EventActor;

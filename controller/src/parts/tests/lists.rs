@@ -251,7 +251,7 @@ fn removal_of_a_revoked_node_does_not_lift_the_bar() {
     assert!(world.parts.list_nodes().nodes.is_empty());
     super::relay::worker_reports(&world, &node, order, None);
     let state = world.parts.orders.draft_line(&order.verification_code()).unwrap().state;
-    assert_eq!(state, lucia_people::order_state::DraftState::Done);
+    assert_eq!(state, lucia_people::api::order_state::DraftState::Done);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use lucia_durable::crash_point::{crash_at, record};
-use lucia_people::owner_api::ApplicationReceipt;
+use lucia_people::api::owner_api::ApplicationReceipt;
 use lucia_proto::base::bounded::Version;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::digest::Digest;

@@ -1,6 +1,6 @@
 //! Every call in every phase. A refusal leaves the journal's bytes unchanged.
 
-use lucia_people::host_api::Minutes;
+use lucia_people::api::host_api::Minutes;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::RequestId;
 use lucia_proto::node::phase::MachinePhase as P;

@@ -135,7 +135,7 @@ fn stalled_commit_delays_no_check_of_a_caller() {
         [&|| world.open_window(), &|| drop(super::tokens::create_token(&world, "one", &fleet.alice).unwrap()), &|| {
             parts.alerts.replace_connector(Some(world.fleet_id()), &crate::parts::Requester::Operator(0)).unwrap()
         }];
-    let token = lucia_people::token::TokenSecret::from_random(&[1; 32]);
+    let token = lucia_people::api::token::TokenSecret::from_random(&[1; 32]);
     for change in changes {
         let plan = hold_at(&world.file("store"), "database/write");
         std::thread::scope(|scope| {

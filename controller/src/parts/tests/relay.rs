@@ -1,8 +1,8 @@
 //! Delivery of orders, with a scripted worker and nodes that report what they hold, ask and did.
 
 use lucia_durable::crash_point::fail_at;
-use lucia_people::order_state::DraftState;
-use lucia_people::owner_api::DraftLine;
+use lucia_people::api::order_state::DraftState;
+use lucia_people::api::owner_api::DraftLine;
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::bounded::Version;
 use lucia_proto::base::challenge::Nonce;

@@ -1,6 +1,6 @@
 //! Renaming a node: what it reports, what the operator may do, and which names it may use meanwhile.
 
-use lucia_people::host_api::{NodeLine, RenameForm};
+use lucia_people::api::host_api::{NodeLine, RenameForm};
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::json;
@@ -204,7 +204,7 @@ fn pending_rename_can_only_be_undone() {
 /// Asking for the former name for another machine gets advice on how to free it, and that advice works.
 #[test]
 fn reserved_former_name_is_refused_with_working_hints() {
-    use lucia_people::host_api::ApproveForm;
+    use lucia_people::api::host_api::ApproveForm;
     let prepared = || {
         let (world, old) = world_with_pending_rename();
         let mut new = Machine::new(2);

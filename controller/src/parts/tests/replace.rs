@@ -1,7 +1,7 @@
 //! `approve --replaces`: one act that removes the old node and approves the new one, or changes nothing.
 
 use lucia_durable::crash_point::{crash_at, record};
-use lucia_people::host_api::ApproveForm;
+use lucia_people::api::host_api::ApproveForm;
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;

@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 
 use lucia_durable::crash_point::{crash_at, fail_at, record};
-use lucia_people::audit::AuditVia;
-use lucia_people::sign_in::{self, PasskeyForm, PasskeyView, SignIn};
+use lucia_people::api::audit::AuditVia;
+use lucia_people::api::sign_in::{self, PasskeyForm, PasskeyView, SignIn};
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::bounded::KeyLabel;
 use lucia_proto::base::challenge::Scope;

@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 
 use lucia_durable::crash_point::{crash_at, record};
-use lucia_people::audit::AuditVia;
-use lucia_people::token::{CreatedToken, Days, TokenForm, TokenScope, TokenScopes, TokenSecret};
+use lucia_people::api::audit::AuditVia;
+use lucia_people::api::token::{CreatedToken, Days, TokenForm, TokenScope, TokenScopes, TokenSecret};
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::limits::{TOKEN_CALLS_PER_SECOND, TOKEN_CALLS_PER_SOURCE, TOKENS_PER_OWNER_MAX};

@@ -2,8 +2,8 @@
 //!
 //! axe-core is not shipped. `make setup` installs it with npm, at the version and hash in `tests/browser/axe`.
 
-use lucia_people::calls::PeopleCall;
-use lucia_people::owner_api::DraftView;
+use lucia_people::api::calls::PeopleCall;
+use lucia_people::api::owner_api::DraftView;
 use lucia_proto::base::json;
 use lucia_proto::orders::OrderKind;
 use lucia_proto::test_support::soak::rounds;

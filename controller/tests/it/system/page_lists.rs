@@ -1,8 +1,8 @@
 //! Audit, Orders, Account and unsent forms in a real browser.
 
-use lucia_people::calls::PeopleCall;
-use lucia_people::owner_api::DraftView;
-use lucia_people::token::TokensView;
+use lucia_people::api::calls::PeopleCall;
+use lucia_people::api::owner_api::DraftView;
+use lucia_people::api::token::TokensView;
 use lucia_proto::base::challenge::Nonce;
 use lucia_proto::base::json;
 use lucia_proto::orders::exchange::NodeOutcome;

@@ -1,9 +1,9 @@
 //! Passkeys for orders, in a real browser: created and used there, and only for the kinds that the roster allows.
 
-use lucia_people::calls::PeopleCall;
-use lucia_people::order_state::DraftState;
-use lucia_people::owner_api::DraftView;
-use lucia_people::sign_in::{PasskeyForm, PasskeysView};
+use lucia_people::api::calls::PeopleCall;
+use lucia_people::api::order_state::DraftState;
+use lucia_people::api::owner_api::DraftView;
+use lucia_people::api::sign_in::{PasskeyForm, PasskeysView};
 use lucia_proto::base::json;
 use lucia_proto::orders::{OrderCode, OrderKind, OrderSignature, SignedOrder, passkey_challenge};
 use lucia_proto::owners::owner::{self, KeyUse, OwnerKey};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use lucia_daemon::clock::SystemClock;
-use lucia_people::calls::PeopleCall;
+use lucia_people::api::calls::PeopleCall;
 use lucia_proto::base::time::Clock as _;
 use lucia_proto::calls::Endpoint;
 use lucia_proto::node::agent;

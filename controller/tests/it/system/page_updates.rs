@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use lucia_people::calls::PeopleCall;
-use lucia_people::owner_api::DraftView;
-use lucia_people::waves::RolloutView;
+use lucia_people::api::calls::PeopleCall;
+use lucia_people::api::owner_api::DraftView;
+use lucia_people::api::waves::RolloutView;
 use lucia_proto::base::bytes::Base64;
 use lucia_proto::calls::Endpoint;
 use lucia_proto::node::agent;
@@ -205,7 +205,7 @@ fn a_failed_update_check_needs_attention_until_a_check_succeeds() {
     assert!(browser.is_true(
         "[...document.querySelectorAll('.why code')].some((code) => code.textContent === 'dpkg --configure -a')"
     ));
-    let listed: lucia_people::host_api::NodesView = site.operator_call("GET", "/api/host/nodes", "").read();
+    let listed: lucia_people::api::host_api::NodesView = site.operator_call("GET", "/api/host/nodes", "").read();
     assert!(listed.nodes[0].attention.as_ref().unwrap().as_str().contains("update check failed"), "{listed:?}");
     browser.go("/");
     browser.wait_for_text("update check failed");

@@ -12,8 +12,8 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use lucia_people::calls::{Access, PeopleCall};
-use lucia_people::owner_api::DraftView;
+use lucia_people::api::calls::{Access, PeopleCall};
+use lucia_people::api::owner_api::DraftView;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::json;
 use lucia_proto::calls::Endpoint;

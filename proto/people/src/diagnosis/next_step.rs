@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use crate::host_api::MachineView;
+use crate::api::host_api::MachineView;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::text::{escape, format_duration};
 use lucia_proto::base::time::UnixTime;

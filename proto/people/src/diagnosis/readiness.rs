@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use crate::host_api::NodeOrderStatus;
+use crate::api::host_api::NodeOrderStatus;
 use lucia_proto::base::limits::FRESHNESS_MAX;
 use lucia_proto::base::text::format_duration;
 use lucia_proto::base::time::UnixTime;

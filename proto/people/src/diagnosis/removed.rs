@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::display;
+use crate::text::display;
 use lucia_proto::base::bounded::Label;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::Hostname;

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::host_api::{NodeLine, RenameStep};
+use crate::api::host_api::{NodeLine, RenameStep};
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::text::escape;
 

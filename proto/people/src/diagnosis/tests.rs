@@ -77,7 +77,7 @@ fn each_finding_has_a_hint_and_a_summary() {
             shown.push_str(&format!("{short}\n    {text}\n"));
         }
     }
-    expect_test::expect_file!["../snapshots/why.txt"].assert_eq(&shown);
+    expect_test::expect_file!["snapshots/why.txt"].assert_eq(&shown);
 }
 
 #[test]

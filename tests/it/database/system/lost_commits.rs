@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use lucia_people::host_api::Minutes;
-use lucia_people::order_state::DraftState;
-use lucia_people::token::CreatedToken;
+use lucia_people::api::host_api::Minutes;
+use lucia_people::api::order_state::DraftState;
+use lucia_people::api::token::CreatedToken;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;

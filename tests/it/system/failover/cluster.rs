@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
 
-use lucia_people::failover::FailoverView;
-use lucia_people::host_api::StatusView;
+use lucia_people::api::failover::FailoverView;
+use lucia_people::api::host_api::StatusView;
 use lucia_tests::hosts::{Host, enter_private_network};
 use lucia_tests::postgres::{PASSWORD, PostgresServer};
 use lucia_tests::programs::{CONTROLLER_NAME, Running, Site, run_within};

@@ -24,7 +24,7 @@ use lucia_agent::managed::usage::Sampler;
 use lucia_agent::managed::{Daemon, run_loops_until_exit};
 use lucia_daemon::clock::{SystemClock, now};
 use lucia_daemon::notify::Notifier;
-use lucia_people::calls::PeopleCall;
+use lucia_people::api::calls::PeopleCall;
 use lucia_proto::base::challenge::Nonce;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;

@@ -4,7 +4,7 @@ use std::fs;
 use std::io::Write as _;
 use std::net::{TcpListener, TcpStream};
 
-use lucia_people::failover::ControllerRole;
+use lucia_people::api::failover::ControllerRole;
 
 use super::cluster::{Cluster, RELAY, eventually};
 

@@ -18,7 +18,7 @@ use lucia_controller::app::App;
 use lucia_controller::config::Config;
 use lucia_controller::failover::QueueRelay;
 use lucia_daemon::notify::Notifier;
-use lucia_people::failover::ControllerRole;
+use lucia_people::api::failover::ControllerRole;
 use lucia_proto::base::ids::StartId;
 use lucia_proto::base::time::ManualClock;
 use lucia_proto::calls::Endpoint;

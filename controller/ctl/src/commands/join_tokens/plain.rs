@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use lucia_daemon::random;
-use lucia_people::announcements::{PlainTokenForm, PlainTokenView};
-use lucia_people::calls::PeopleCall;
-use lucia_people::join_tokens::JoinTokensView;
+use lucia_people::api::announcements::{PlainTokenForm, PlainTokenView};
+use lucia_people::api::calls::PeopleCall;
+use lucia_people::api::join_tokens::JoinTokensView;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::names::JoinTokenName;
 use lucia_proto::base::time::UnixTime;

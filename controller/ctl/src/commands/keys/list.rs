@@ -1,6 +1,6 @@
 //! `keys list`: the SSH keys that nodes report, and those that are pending.
 
-use lucia_people::states::{NodeStates, StateCondition, StateGroup, StateLine, group_lines};
+use lucia_people::api::states::{NodeStates, StateCondition, StateGroup, StateLine, group_lines};
 use lucia_proto::base::text::escape;
 use lucia_proto::orders::status::OrderSigner;
 use serde::Serialize;

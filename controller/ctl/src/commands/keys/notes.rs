@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use lucia_people::states::{NodeStates, StateLine};
+use lucia_people::api::states::{NodeStates, StateLine};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::orders::{GrantKey, RevokeKey};
 

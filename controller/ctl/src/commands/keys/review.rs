@@ -4,8 +4,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lucia_people::order_state::DraftState;
-use lucia_people::states::{NodeStates, StateCondition, StateLine, group_lines};
+use lucia_people::api::order_state::DraftState;
+use lucia_people::api::states::{NodeStates, StateCondition, StateLine, group_lines};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::text::pluralize;
 use lucia_proto::orders::{Body, RevokeKey, SshKeyOrder};

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use lucia_daemon::clock;
-use lucia_people::states::NodeStates;
+use lucia_people::api::states::NodeStates;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::AccountName;
 use lucia_proto::base::text::escape;

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 
 use clap::Args;
 use lucia_daemon::random;
-use lucia_people::runtime::RuntimeStatus;
-use lucia_people::stacks::NodeStacks;
+use lucia_people::api::runtime::RuntimeStatus;
+use lucia_people::api::stacks::NodeStacks;
 use lucia_proto::base::bounded::Text;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::Hostname;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use clap::Args;
-use lucia_people::stacks::NodeStacks;
+use lucia_people::api::stacks::NodeStacks;
 use lucia_proto::base::limits::STACK_TIMEOUT_SECONDS;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::liveness::Liveness;

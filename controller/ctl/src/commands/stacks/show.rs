@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 
 use clap::Args;
 use lucia_daemon::clock::now;
-use lucia_people::stacks::{NodeStacks, StackGroup, StackProblem, group_stacks};
+use lucia_people::api::stacks::{NodeStacks, StackGroup, StackProblem, group_stacks};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::text::escape;

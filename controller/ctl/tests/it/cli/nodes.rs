@@ -1,7 +1,7 @@
 //! Nodes: two instances of one identity, names, and events.
 
 use expect_test::expect_file;
-use lucia_people::host_api::NodeView;
+use lucia_people::api::host_api::NodeView;
 use lucia_proto::base::json;
 
 use super::{FINGERPRINT, FakeController, ID, NEW, NODE, OLD, nodes_json, onboarding_json, output_text};

@@ -1,7 +1,7 @@
 //! Eviction: no one can push out what another person needs.
 
-use lucia_people::order_state::DraftState;
-use lucia_people::waves::{ROLLOUT_ORDERS_MAX, WaveRules};
+use lucia_people::api::order_state::DraftState;
+use lucia_people::api::waves::{ROLLOUT_ORDERS_MAX, WaveRules};
 use lucia_proto::base::limits::{
     DRAFTS_MAX, DRAFTS_PER_ANSWER_MAX, DRAFTS_UNSIGNED_PER_PERSON_MAX, ORDER_LIFETIME_MAX, ORDERS_PER_OWNER_MAX,
 };
@@ -24,7 +24,7 @@ fn person(fleet: &OrderWorld, n: usize) -> Requester {
         id: fleet.alice.id.clone(),
         name: format!("p{n}").parse().unwrap(),
         from: std::net::Ipv4Addr::LOCALHOST.into(),
-        via: lucia_people::audit::AuditVia::Session,
+        via: lucia_people::api::audit::AuditVia::Session,
     }
 }
 

@@ -3,9 +3,9 @@
 use std::pin::pin;
 use std::task::{Context, Waker};
 
-use lucia_people::host_api::KeepInstanceForm;
-use lucia_people::jobs::QueryForm;
-use lucia_people::owner_api::DraftForm;
+use lucia_people::api::host_api::KeepInstanceForm;
+use lucia_people::api::jobs::QueryForm;
+use lucia_people::api::owner_api::DraftForm;
 use lucia_proto::base::bounded::Version;
 use lucia_proto::base::extensions::Extensions;
 use lucia_proto::base::limits::QUERIES_MAX;
@@ -257,7 +257,7 @@ fn varying_a_query_body_adds_no_audit_lines() {
 #[test]
 fn drafted_stop_lasts_a_day_and_restart_an_hour() {
     let story = JobFixture::new();
-    let via = lucia_people::audit::AuditVia::Session;
+    let via = lucia_people::api::audit::AuditVia::Session;
     let by = Requester::Owner {
         id: story.fleet.alice.id.clone(),
         name: "alice".parse().unwrap(),

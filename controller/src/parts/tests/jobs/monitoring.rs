@@ -3,11 +3,11 @@
 use std::ops::Range;
 
 use lucia_durable::crash_point::{crash_at, fail_at, record};
+use lucia_people::api::history::HistoryPoint;
+use lucia_people::api::host_api::NodeLine;
+use lucia_people::api::jobs::QueryForm;
+use lucia_people::api::labels::LabelsForm;
 use lucia_people::diagnosis::Diagnosis;
-use lucia_people::history::HistoryPoint;
-use lucia_people::host_api::NodeLine;
-use lucia_people::jobs::QueryForm;
-use lucia_people::labels::LabelsForm;
 use lucia_proto::base::ids::RequestId;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::queries::QueryKind;

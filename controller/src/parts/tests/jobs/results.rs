@@ -1,8 +1,8 @@
 //! States of a job, and its result from arrival to deletion.
 
 use lucia_durable::crash_point::{crash_at, fail_at, record};
-use lucia_people::host_api::ApproveForm;
-use lucia_people::labels::LabelsForm;
+use lucia_people::api::host_api::ApproveForm;
+use lucia_people::api::labels::LabelsForm;
 use lucia_proto::base::limits::{DRAFTS_MAX, ORDERS_PER_OWNER_MAX};
 
 use super::*;

@@ -1,9 +1,9 @@
 //! Labels and saved scripts.
 
-use lucia_people::audit::AuditVia;
-use lucia_people::labels::LabelsForm;
-use lucia_people::owner_api::DraftForm;
-use lucia_people::scripts::{SCRIPTS_MAX, ScriptForm};
+use lucia_people::api::audit::AuditVia;
+use lucia_people::api::labels::LabelsForm;
+use lucia_people::api::owner_api::DraftForm;
+use lucia_people::api::scripts::{SCRIPTS_MAX, ScriptForm};
 use lucia_proto::orders::{Interpreter, Script};
 
 use super::*;

@@ -1,7 +1,7 @@
 //! `stack` orders: which of them a node gets, which archives stay, and which nodes lack a stack.
 
-use lucia_people::labels::LabelsForm;
-use lucia_people::stacks::StackProblemKind;
+use lucia_people::api::labels::LabelsForm;
+use lucia_people::api::stacks::StackProblemKind;
 use lucia_proto::orders::status::StatusReport;
 use lucia_proto::orders::{Body, OrderHead, StackAction, StackDeploy, StackOrder};
 use lucia_proto::stacks::status::{StackState, StackStatus};

@@ -1,8 +1,8 @@
 //! Rollouts.
 
 use lucia_durable::crash_point::crash_at;
-use lucia_people::audit::AuditVia;
-use lucia_people::waves::{RolloutDrafts, RolloutForm, WaveRules, WaveState};
+use lucia_people::api::audit::AuditVia;
+use lucia_people::api::waves::{RolloutDrafts, RolloutForm, WaveRules, WaveState};
 use lucia_proto::orders::{Body, InstallUpdates, UpdateScope};
 
 use super::*;

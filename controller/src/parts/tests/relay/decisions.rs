@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lucia_people::host_api::KeepInstanceForm;
+use lucia_people::api::host_api::KeepInstanceForm;
 use lucia_proto::base::ids::StartId;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::journal::EventActor;

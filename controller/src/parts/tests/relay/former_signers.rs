@@ -1,6 +1,6 @@
 //! Orders of people who may no longer give orders, and orders that were already delivered.
 
-use lucia_people::order_state::DraftState;
+use lucia_people::api::order_state::DraftState;
 use lucia_proto::base::code::Code;
 use lucia_proto::orders::{Actor, OrderCode, OrderHead, OrderKind, SignedOrder};
 use lucia_proto::owners::owner::Role;

@@ -1,7 +1,7 @@
 //! Orders for nodes that have been removed, and what is still shown of such a node.
 
+use lucia_people::api::order_state::DraftState;
 use lucia_people::diagnosis::{KeyRevocation, WipeState};
-use lucia_people::order_state::DraftState;
 use lucia_proto::base::code::Code;
 use lucia_proto::files::journal::EventActor;
 use lucia_proto::orders::{Body, CloneDecision, Decision, Draft, OrderKind};

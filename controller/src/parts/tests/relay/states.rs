@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use lucia_people::audit::AuditVia;
-use lucia_people::order_state::NodeStage;
-use lucia_people::states::StateCondition::{
+use lucia_people::api::audit::AuditVia;
+use lucia_people::api::order_state::NodeStage;
+use lucia_people::api::states::StateCondition::{
     self, Installed, Missing, Ordered, Orphaned, Revoked, Skipped, Unexplained, Unknown,
 };
 use lucia_proto::base::time::UnixTime;
@@ -199,7 +199,7 @@ fn stolen_node_cannot_shape_advice_or_other_rows() {
     report_states(&world, &thief, &fleet, &[hostile, StateStatus { expires_at: Some(fleet.now), ..status.clone() }]);
     report_states(&world, &node, &fleet, &[status]);
     let view = world.parts.orders.states_after(None, 10);
-    let groups = lucia_people::states::group_lines(&view.nodes);
+    let groups = lucia_people::api::states::group_lines(&view.nodes);
     assert_eq!(groups.len(), 3);
     assert!(groups.iter().all(|group| !group.line.describe_difference("n8").contains("curl")));
 }

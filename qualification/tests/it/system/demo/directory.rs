@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
-use lucia_people::host_api::NodeView;
+use lucia_people::api::host_api::NodeView;
 use lucia_proto::node::heartbeat::{DirectoryReport, DirectoryState};
 use lucia_proto::test_support::soak::rounds;
 use lucia_qualification::program::Program;

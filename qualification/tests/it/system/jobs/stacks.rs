@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use lucia_people::stacks::NodeStacks;
+use lucia_people::api::stacks::NodeStacks;
 use lucia_proto::stacks::status::{MountState, ServiceState, StackState, StackStatus};
 use lucia_proto::test_support::soak::{random_below, rounds};
 use lucia_qualification::backup::{fill_in_block, finish_review, reconnect, set_up_backups, start_review};

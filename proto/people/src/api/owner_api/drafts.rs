@@ -14,9 +14,9 @@ use lucia_proto::orders::{Actor, Draft, OrderId, OrderKind, OrderSignature};
 use lucia_proto::owners::owner::OwnerId;
 use lucia_proto::pki::key::VerificationCode;
 
-use crate::name_order::natural_sort_key;
-use crate::order_state::{DraftState, NodeStage};
-use crate::wave_view::WaveView;
+use crate::api::order_state::{DraftState, NodeStage};
+use crate::api::wave_view::WaveView;
+use crate::text::name_order::natural_sort_key;
 
 /// The maximum number of nodes named in one sentence; the rest are counted.
 const NAMED_NODES_MAX: usize = 4;

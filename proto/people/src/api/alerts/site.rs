@@ -9,8 +9,8 @@ use lucia_proto::files::maintenance::{BACKUP_INTERVAL, MaintenanceStatus, NO_BAC
 
 use super::findings::{AlertFinding, failover_findings};
 use super::kinds::AlertKind;
-use crate::host_api::StatusView;
-use crate::maintenance::{MaintenanceView, OutdatedNodes};
+use crate::api::host_api::StatusView;
+use crate::api::maintenance::{MaintenanceView, OutdatedNodes};
 
 /// A CA that expires within this time is a finding.
 pub const CA_WARNING: Duration = Duration::from_secs(90 * 86_400);

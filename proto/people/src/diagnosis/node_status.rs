@@ -5,7 +5,7 @@ use std::time::Duration;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::liveness::Liveness;
 
-use crate::host_api::NodeLine;
+use crate::api::host_api::NodeLine;
 
 /// A stale node is shown as offline after this long without a heartbeat. A reboot usually takes less.
 pub const OFFLINE_AFTER: Duration = Duration::from_secs(600);

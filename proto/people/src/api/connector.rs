@@ -12,10 +12,10 @@ use lucia_proto::node::inventory::MacAddress;
 use lucia_proto::node::liveness::Liveness;
 use serde::{Deserialize, Serialize};
 
-use crate::alerts::findings::AlertFinding;
-use crate::alerts::kinds::AlertName;
-use crate::alerts::{RECEIVERS_MAX, TestRequest};
-use crate::labels::Labels;
+use crate::api::alerts::findings::AlertFinding;
+use crate::api::alerts::kinds::AlertName;
+use crate::api::alerts::{RECEIVERS_MAX, TestRequest};
+use crate::api::labels::Labels;
 
 /// The largest body of `ConnectorReport`, in bytes. It fits two records for each node of the largest fleet.
 pub const CONNECTOR_REPORT_MAX: usize = 2 * MACHINES_MAX * 256;

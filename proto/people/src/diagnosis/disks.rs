@@ -3,8 +3,8 @@
 use lucia_proto::base::digest::Digest;
 use lucia_proto::node::usage::{DiskUsage, UsageDetail};
 
-use crate::host_api::{NodeLine, Sample};
-use crate::labels::{LabelKey, Labels};
+use crate::api::host_api::{NodeLine, Sample};
+use crate::api::labels::{LabelKey, Labels};
 
 const KEY_PREFIX: &str = "disk.";
 const IGNORE: &str = "ignore";

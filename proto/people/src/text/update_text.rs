@@ -8,8 +8,8 @@ use lucia_proto::node::heartbeat::{UpdateState, Updates};
 use lucia_proto::node::liveness::Liveness;
 use lucia_proto::node::updates::{KeptBack, KeptBackReason, PackageChange, UpdatesResult};
 
-use crate::updates::{UpdatesLine, is_count_known};
-use crate::waves::WaveRules;
+use crate::api::updates::{UpdatesLine, is_count_known};
+use crate::api::waves::WaveRules;
 
 /// Headings, each with at least one line.
 pub type UpdateSections = Vec<(&'static str, Vec<String>)>;

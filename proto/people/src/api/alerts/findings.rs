@@ -11,14 +11,14 @@ use lucia_proto::node::phase::MachinePhase;
 use serde::{Deserialize, Serialize};
 
 use super::kinds::{AlertKind, AlertName, Severity};
-use crate::announcements::AnnouncementView;
+use crate::api::announcements::AnnouncementView;
+use crate::api::failover::{ControllerRole, ControllerView, FailoverView};
+use crate::api::host_api::{NodeLine, OnboardingView};
+use crate::api::order_state::{DraftState, NodeStage};
+use crate::api::owner_api::DraftLine;
+use crate::api::updates::UpdatesLine;
 use crate::diagnosis::{Diagnosis, FROZEN_SUMMARY, Finding};
-use crate::display::describe_order_refusal;
-use crate::failover::{ControllerRole, ControllerView, FailoverView};
-use crate::host_api::{NodeLine, OnboardingView};
-use crate::order_state::{DraftState, NodeStage};
-use crate::owner_api::DraftLine;
-use crate::updates::UpdatesLine;
+use crate::text::display::describe_order_refusal;
 
 /// A failed job is reported for this long after it was drafted, which includes the day that it may wait for its node.
 pub const FAILURE_SHOWN_FOR: Duration = Duration::from_secs(2 * 86_400);
@@ -225,7 +225,7 @@ pub fn failover_findings(view: &FailoverView) -> Vec<AlertFinding> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::failover::LostChangesView;
+    use crate::api::failover::LostChangesView;
 
     #[test]
     fn failover_problems_become_findings() {

@@ -17,8 +17,8 @@ use lucia_proto::checked_text;
 use serde::{Deserialize, Serialize};
 
 use self::findings::AlertFinding;
-use crate::labels::{Labels, is_valid_name};
-use crate::records::RecordsReport;
+use crate::api::labels::{Labels, is_valid_name};
+use crate::api::records::RecordsReport;
 
 /// The maximum number of receivers.
 pub const RECEIVERS_MAX: usize = 16;

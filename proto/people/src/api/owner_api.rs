@@ -1,6 +1,6 @@
 //! Request and response bodies for owners: applications, the roster, drafts and signatures.
 //!
-//! The calls themselves are listed in [`crate::calls`].
+//! The calls themselves are listed in [`crate::api::calls`].
 
 mod drafts;
 

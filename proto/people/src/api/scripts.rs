@@ -8,7 +8,7 @@ use lucia_proto::checked_text;
 use lucia_proto::orders::{Interpreter, Script};
 use serde::{Deserialize, Serialize};
 
-use crate::labels::is_valid_name;
+use crate::api::labels::is_valid_name;
 
 /// The maximum number of saved scripts in a fleet.
 pub const SCRIPTS_MAX: usize = 256;

@@ -4,8 +4,8 @@ use lucia_proto::checked_text;
 use serde::{Deserialize, Serialize};
 use strum::{Display, EnumString, IntoStaticStr, VariantArray};
 
+use crate::api::labels::is_valid_name;
 use crate::diagnosis::Finding;
-use crate::labels::is_valid_name;
 
 /// How urgent an alert is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Display)]

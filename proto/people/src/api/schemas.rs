@@ -8,13 +8,13 @@ use lucia_proto::test_support::schemas::text;
 use schemars::SchemaGenerator;
 use serde_json::{Map, Value, json};
 
-use crate::alerts::ReceiverName;
-use crate::alerts::kinds::AlertName;
-use crate::audit::AuditActor;
-use crate::calls::{EventStream, OpenApiDocument, PrometheusText};
-use crate::host_api::Minutes;
-use crate::scripts::ScriptName;
-use crate::token::{Days, TokenName, TokenScope, TokenScopes, TokenSecret};
+use crate::api::alerts::ReceiverName;
+use crate::api::alerts::kinds::AlertName;
+use crate::api::audit::AuditActor;
+use crate::api::calls::{EventStream, OpenApiDocument, PrometheusText};
+use crate::api::host_api::Minutes;
+use crate::api::scripts::ScriptName;
+use crate::api::token::{Days, TokenName, TokenScope, TokenScopes, TokenSecret};
 
 schemas! {
     generator;

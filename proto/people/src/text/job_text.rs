@@ -6,9 +6,9 @@ use lucia_proto::base::text::{escape, format_bytes, format_duration};
 use lucia_proto::node::results::JobSummary;
 use lucia_proto::orders::OrderCode;
 
-use crate::audit::AuditEntry;
-use crate::display::{describe_order_refusal, describe_refusal_fix};
-use crate::jobs::{NodeProgress, ProgressView};
+use crate::api::audit::AuditEntry;
+use crate::api::jobs::{NodeProgress, ProgressView};
+use crate::text::display::{describe_order_refusal, describe_refusal_fix};
 
 impl NodeProgress {
     /// Returns the node's hostname, or else its id.

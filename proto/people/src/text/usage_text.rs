@@ -3,9 +3,9 @@
 use lucia_proto::base::text::{escape, format_bytes};
 use lucia_proto::node::usage::{MORE_DISKS, UsageDetail};
 
-use crate::disks::{is_ignored, percent_used};
-use crate::history::HistoryPoint;
-use crate::host_api::NodeLine;
+use crate::api::history::HistoryPoint;
+use crate::api::host_api::NodeLine;
+use crate::diagnosis::disks::{is_ignored, percent_used};
 
 /// The unit of a measurement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

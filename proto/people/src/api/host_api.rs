@@ -29,11 +29,11 @@ pub use rename::{Rename, RenameForm, RenameStep};
 
 use lucia_proto::base::bounded::Label;
 
-use crate::announcements::{ANNOUNCEMENTS_MAX, AnnouncementView};
-use crate::labels::LabelKey;
-use crate::records::NodeRecord;
-use crate::runtime::RuntimeView;
-use crate::thresholds::Thresholds;
+use crate::api::announcements::{ANNOUNCEMENTS_MAX, AnnouncementView};
+use crate::api::labels::LabelKey;
+use crate::api::records::NodeRecord;
+use crate::api::runtime::RuntimeView;
+use crate::api::thresholds::Thresholds;
 
 /// The confirmation that an approval must include when it erases a disk.
 pub const ERASE: &str = "ERASE";
@@ -302,7 +302,7 @@ pub struct NodeLine {
     /// What an installation of updates has been stuck in for 15 minutes, and the fix, in the node's own words.
     pub stalled_update: Option<Message>,
     /// The last update of its agent, while that is on trial or if it was rolled back.
-    pub agent_update: Option<crate::agents::AgentUpdate>,
+    pub agent_update: Option<crate::api::agents::AgentUpdate>,
     /// Set if its agent can no longer read its usage.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub usage_unknown: bool,
@@ -449,12 +449,12 @@ pub struct NodeOrderStatus {
     pub decision: Option<VerificationCode>,
     /// The first lasting differences between its states and the orders.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub differences: Vec<crate::states::StateLine>,
+    pub differences: Vec<crate::api::states::StateLine>,
     /// Why it may have more states than it reports.
     pub states_problem: Option<lucia_proto::orders::status::StateProblem>,
     /// The first problems with its stacks.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub stack_problems: Vec<crate::stacks::StackProblem>,
+    pub stack_problems: Vec<crate::api::stacks::StackProblem>,
 }
 
 /// The measurements of one heartbeat. Values that the node could not measure are absent.
@@ -545,9 +545,9 @@ pub struct StatusView {
     pub counters: CountersView,
     /// The site's controllers and relay; absent unless it uses PostgreSQL.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub failover: Option<crate::failover::FailoverView>,
+    pub failover: Option<crate::api::failover::FailoverView>,
     /// Absent until the worker has reported it.
-    pub maintenance: Option<crate::maintenance::MaintenanceView>,
+    pub maintenance: Option<crate::api::maintenance::MaintenanceView>,
 }
 
 /// Counters since the controller started.

@@ -10,9 +10,9 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::jobs::AuditedJob;
-use crate::scripts::AuditedScript;
-use crate::token::TokenName;
+use crate::api::jobs::AuditedJob;
+use crate::api::scripts::AuditedScript;
+use crate::api::token::TokenName;
 pub use error::{AUDIT_FORMAT, AuditError, NewerLine};
 use lucia_proto::base::actions::{AuditAction, in_audit};
 use lucia_proto::base::bounded::OutOfBounds;

@@ -19,7 +19,7 @@ use lucia_proto::pki::endpoint_names::{EndpointName, EndpointNames};
 use lucia_proto::pki::key::{KeyError, NodePublicKey, VerificationCode};
 use lucia_proto::pki::signed::{from_base64, to_base64};
 
-use crate::read_only::ReadOnlyView;
+use crate::api::read_only::ReadOnlyView;
 
 /// The first line of the text that is hashed for a sign-in challenge.
 pub const SIGN_IN_HEAD: &str = "lucia-sign-in-v1";

@@ -5,7 +5,7 @@ use lucia_proto::owners::owner::OwnerId;
 use lucia_proto::pki::key::VerificationCode;
 use serde::{Deserialize, Serialize};
 
-use crate::token::TokenName;
+use crate::api::token::TokenName;
 
 /// What the imported state has.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -16,9 +16,9 @@ use lucia_proto::stacks::names::StackName;
 use lucia_proto::stacks::status::{MountState, ServiceState, StackState, StackStatus};
 use serde::{Deserialize, Serialize};
 
-use crate::labels::LabelSelector;
-use crate::runtime::RuntimeStatus;
-use crate::uploads::CHUNK_MAX;
+use crate::api::labels::LabelSelector;
+use crate::api::runtime::RuntimeStatus;
+use crate::api::uploads::CHUNK_MAX;
 
 /// Response of `Stacks`.
 #[serde_with::skip_serializing_none]

@@ -11,9 +11,9 @@ use lucia_proto::pki::key::VerificationCode;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use crate::jobs::{NodeProgress, ProgressView};
-use crate::order_state::{JobVerdict, NodeStage};
-pub use crate::wave_view::{WaveState, WaveView};
+use crate::api::jobs::{NodeProgress, ProgressView};
+use crate::api::order_state::{JobVerdict, NodeStage};
+pub use crate::api::wave_view::{WaveState, WaveView};
 
 /// The maximum number of waves in a rollout, unless its nodes need more orders than that.
 pub const WAVES_MAX: usize = 20;

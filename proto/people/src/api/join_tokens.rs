@@ -13,7 +13,7 @@ use lucia_proto::orders::join_tokens::{ClaimRefusal, ListedJoinToken, SignedJoin
 use lucia_proto::pki::bundle::SignedBundle;
 use serde::{Deserialize, Serialize};
 
-use crate::announcements::{PLAIN_TOKENS_MAX, PlainTokenView};
+use crate::api::announcements::{PLAIN_TOKENS_MAX, PlainTokenView};
 
 /// One for each listed token, and one for all unknown ones.
 const REFUSALS_MAX: usize = LISTED_JOIN_TOKENS_MAX + 1;

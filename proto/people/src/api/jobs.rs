@@ -14,8 +14,8 @@ use lucia_proto::node::updates::UpdateCheck;
 use lucia_proto::orders::{OrderCode, OrderId, OrderKind};
 use serde::{Deserialize, Serialize};
 
-use crate::order_state::{DraftState, NodeStage};
-use crate::wave_view::WaveView;
+use crate::api::order_state::{DraftState, NodeStage};
+use crate::api::wave_view::WaveView;
 
 /// The longest `wait` of the call `Progress`.
 pub const PROGRESS_WAIT_MAX: Duration = Duration::from_secs(25);

@@ -19,9 +19,9 @@ use lucia_proto::pki::key::VerificationCode;
 
 use serde::{Deserialize, Serialize};
 
-use crate::read_only::{ReadOnlyForm, ReadOnlyView, ReadScope};
-use crate::token::TokenScope;
-use crate::{
+use crate::api::read_only::{ReadOnlyForm, ReadOnlyView, ReadScope};
+use crate::api::token::TokenScope;
+use crate::api::{
     agents, alerts, announcements, audit, connector, history, host_api, jobs, join_tokens, labels, owner_api, scripts,
     sign_in, stacks, states, token, updates, uploads, waves,
 };
