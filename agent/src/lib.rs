@@ -2,7 +2,7 @@
 //!
 //! Reading order, where each module uses only those to its left: host < apt, systemd, docker < runtime, release <
 //! directory, keys, stacks < client <
-//! identity < owners < asks < inventory, install < managed < join < cli
+//! identity < owners < orders < queries < inventory, install < managed < join < cli
 //!
 //! | module | holds |
 //! |---|---|
@@ -17,8 +17,8 @@
 //! | [`stacks`] | deploying a Compose project, and rolling it back |
 //! | [`client`] | where the controller is, the one connection to it, what a refusal means, how long to wait |
 //! | [`identity`] | key, CSR, answer and certificate; when to enroll and renew |
-//! | [`owners`] | who may give this node orders, and their outcomes |
-//! | [`orders`] | what each kind of order does here, and what is in force |
+//! | [`owners`] | who may give this node orders: the roster and the policy |
+//! | [`orders`] | the inbox, what each kind of order does here, and what is in force |
 //! | [`queries`] | reads that need no order |
 //! | [`inventory`] | what the machine is |
 //! | [`install`] | the installer's verbs: discover, wait-install, installation-guard, stage-managed |

@@ -77,6 +77,7 @@ const ORDER: &[(&str, &[&str])] = &[
             "client",
             "identity",
             "owners",
+            "orders",
             "queries",
             "inventory",
             "install",

@@ -21,7 +21,7 @@ use crate::identity::accept::AcceptError;
 use crate::identity::enroll::{self, EnrollError, EnrollOutcome};
 use crate::identity::renew::{Renewal, renewal_action};
 use crate::identity::{Certificate, Identity};
-use crate::owners::OrderInbox;
+use crate::orders::inbox::OrderInbox;
 
 /// Interval between checks of a valid certificate.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);

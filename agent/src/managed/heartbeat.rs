@@ -45,9 +45,9 @@ use crate::host::write_error::{disk_state_unknown, tolerate_write_error};
 use crate::identity::Certificate;
 use crate::identity::starts::StartHistory;
 use crate::orders::execute::NodeContext;
-use crate::owners::offer::Offer;
+use crate::orders::inbox::offer::Offer;
+use crate::orders::inbox::{ExitReason, OrderInbox};
 use crate::owners::policy::Policy;
-use crate::owners::{ExitReason, OrderInbox};
 use crate::runtime::nvidia::GpuUsage;
 
 /// Longest wait for another loop, so that this one is still seen to be alive.

@@ -20,7 +20,8 @@ use crate::keys::files::{InstalledKeys, KeyFiles, KeySyncReport, KeysError};
 use crate::keys::login_rules::LoginRules;
 use crate::keys::passwd::LocalAccounts;
 use crate::keys::{OrderedKeys, SkipReason, SkippedEntry, describe_skipped, passwd, status};
-use crate::owners::{OrderInbox, policy};
+use crate::orders::inbox::OrderInbox;
+use crate::owners::policy;
 use crate::systemd::program::LOOK_UP_MAX;
 use crate::systemd::{Program, Runner};
 

@@ -67,9 +67,9 @@ use crate::host::root::Root;
 use crate::host::status::{AgentPhase, AgentStatus};
 use crate::host::write_error::tolerate_write_error;
 use crate::identity::Identity;
+pub use crate::orders::inbox::ExitReason;
+use crate::orders::inbox::OrderInbox;
 use crate::orders::remove_identity;
-pub use crate::owners::ExitReason;
-use crate::owners::OrderInbox;
 use crate::queries::QuerySources;
 use crate::systemd::{JobRunner, Runner};
 

@@ -23,8 +23,8 @@ use crate::host::error_chain;
 use crate::host::root::Root;
 use crate::host::state::StateError;
 use crate::host::write_error::disk_state_unknown;
+use crate::orders::inbox::OrderInbox;
 use crate::orders::job::files::JobFiles;
-use crate::owners::OrderInbox;
 
 /// The space left in a call after certificates, proof and the list of running jobs.
 const BODY_BYTES_MAX: usize = RESULTS_CALL_MAX - CHAIN_PEM_MAX - 4096;

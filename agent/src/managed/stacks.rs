@@ -9,8 +9,8 @@ use tokio::time::sleep;
 
 use super::shared::DaemonState;
 use crate::host::root::Root;
+use crate::orders::inbox::OrderInbox;
 use crate::orders::record::{OrderRecord, verified_body};
-use crate::owners::OrderInbox;
 use crate::stacks::monitor::{RestartCounts, StackSurvey, survey_stacks};
 use crate::systemd::{Program, Runner};
 

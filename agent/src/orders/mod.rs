@@ -1,7 +1,8 @@
-//! How a node handles each kind of order. [`crate::owners`] has already verified that the order is from an owner.
+//! How a node handles each kind of order. [`inbox`] has already verified that the order is from an owner.
 //!
 //! | module | holds |
 //! |---|---|
+//! | [`inbox`] | which rosters and orders are accepted, and their outcomes |
 //! | [`execute`] | the trait of a kind, and what an order can leave to do |
 //! | [`job`] | orders that outlive the daemon: their states, their files and their process |
 //! | [`record`] | `orders.json`: states in force, and one-shot orders that leave something to do |
@@ -11,6 +12,7 @@ pub mod clone_decision;
 mod exec;
 mod exec_stop;
 pub mod execute;
+pub mod inbox;
 mod install_runtime;
 pub mod job;
 pub mod record;

@@ -3,8 +3,8 @@
 use lucia_proto::node::queries::{ExecProgress, ExecState, ExecStatus};
 
 use crate::host::root::Root;
+use crate::orders::inbox::OrderInbox;
 use crate::orders::job::files::JobFiles;
-use crate::owners::OrderInbox;
 
 pub(super) fn read_progress(query: &ExecStatus, root: &Root, inbox: &OrderInbox) -> ExecProgress {
     // Opening would create the directory, and an ask writes nothing.

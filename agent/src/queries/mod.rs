@@ -18,7 +18,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::host::error_chain;
 use crate::host::root::Root;
-use crate::owners::OrderInbox;
+use crate::orders::inbox::OrderInbox;
 use crate::systemd::Runner;
 pub use log_reads::LogReads;
 

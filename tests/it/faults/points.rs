@@ -250,7 +250,7 @@ pub(crate) const WRITES: &[(&str, usize)] = &[
     // world here has owners.
     ("agent/src/orders/record.rs", 1),
     ("agent/src/orders/remove_identity.rs", 3),
-    ("agent/src/owners/mod.rs", 3),
+    ("agent/src/orders/inbox.rs", 3),
     ("agent/src/owners/stored.rs", 1),
     // `policy allow|two-owners|forbid`: the agent's own tests walk it.
     ("agent/src/owners/policy/edit.rs", 1),

@@ -1,11 +1,9 @@
-//! This node's owners, their orders and the outcomes.
+//! The inbox: accepts rosters and orders, and reports the outcomes.
 //!
 //! | module | holds |
 //! |---|---|
-//! | [`policy`] | which orders this machine's administrator allows |
 //! | `self_test` | the proof that a new release can verify orders |
 //! | `states` | what only state orders need |
-//! | [`stored`] | the newest roster |
 //! | [`offer`] | the parts of a heartbeat's reply, each checked separately |
 //!
 //! The controller relays all of it and is trusted for none of it: a bundle must be signed by the root, a roster and the
@@ -13,10 +11,8 @@
 //! does not affect the others. An order is remembered and in force on disk before it is acted on.
 
 pub mod offer;
-pub mod policy;
 mod self_test;
 mod states;
-pub mod stored;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,8 +31,6 @@ use lucia_proto::pki::bundle::{self, CaCutoff, SignedBundle, VerifiedBundle};
 use lucia_proto::pki::chain::Root as FleetRoot;
 
 use self::offer::{Offer, OfferError, PartOutcome};
-use self::policy::{Policy, RuleInForce};
-use self::stored::CurrentRoster;
 use crate::host::root::Root;
 use crate::host::state::{StateDir, StateError, StateFile};
 use crate::host::status::{self, ORDERS_SHOWN, OwnersStatus, RecentOrder};
@@ -47,6 +41,8 @@ use crate::orders::execute::{NodeContext, OrderError, Shutdown};
 use crate::orders::job::Clearance;
 use crate::orders::job::files::JobFiles;
 use crate::orders::record::{LoadedRecord, OrderRecord, RefusedOrder, keep_last, verified_body};
+use crate::owners::policy::{self, Policy, RuleInForce};
+use crate::owners::stored::CurrentRoster;
 
 /// Attempts to send the final report before the identity is removed.
 const FINAL_REPORT_ATTEMPTS_MAX: u32 = 5;
