@@ -2,7 +2,7 @@
 //!
 //! Reading order, where each module uses only those to its left: host < apt, systemd, docker < runtime, release <
 //! directory, keys, stacks < client <
-//! identity < owners < orders < queries < inventory, install < managed < join < cli
+//! identity < owners < orders < queries < inventory < usage, startup, install < managed < join < cli
 //!
 //! | module | holds |
 //! |---|---|
@@ -21,10 +21,12 @@
 //! | [`orders`] | the inbox, what each kind of order does here, and what is in force |
 //! | [`queries`] | reads that need no order |
 //! | [`inventory`] | what the machine is |
+//! | [`usage`] | how busy and how full it is |
+//! | [`startup`] | the four conditions under which the daemon starts |
 //! | [`install`] | the installer's verbs: discover, wait-install, installation-guard, stage-managed |
 //! | [`provisioning`] | admission by a provisioning token, and the request for Choria credentials |
 //! | [`join`] | how a running server joins and leaves |
-//! | [`managed`] | `managed-run`: its four refusals and its loops |
+//! | [`managed`] | `managed-run`: its loops |
 //! | [`cli`] | verbs, help, exit codes |
 //!
 //! Two rules hold everywhere. No response of any kind makes the agent delete a key or a certificate. The daemon never
@@ -50,4 +52,6 @@ pub mod queries;
 pub mod release;
 pub mod runtime;
 pub mod stacks;
+pub mod startup;
 pub mod systemd;
+pub mod usage;

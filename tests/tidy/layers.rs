@@ -80,6 +80,8 @@ const ORDER: &[(&str, &[&str])] = &[
             "orders",
             "queries",
             "inventory",
+            "usage",
+            "startup",
             "install",
             "provisioning",
             "managed",

@@ -25,14 +25,14 @@ use crate::host::state::StateDir;
 use crate::host::status::{self, AgentPhase, AgentStatus, StatusFile};
 use crate::identity::{Identity, key};
 use crate::managed::shared::DaemonState;
-use crate::managed::start::{self, StartFacts, StartRefusal};
 use crate::managed::unseal::unseal_when_possible;
-use crate::managed::usage::Sampler;
 use crate::managed::{self, Daemon, ExitReason};
 use crate::orders::clone_decision::shutdown_message;
 use crate::orders::record::{LoadedRecord, OrderRecord};
 use crate::orders::remove_identity;
+use crate::startup::{self, StartFacts, StartRefusal};
 use crate::systemd::dbus::Systemd;
+use crate::usage::Sampler;
 
 /// An owner decided that another machine, or no machine, continues as this node.
 const STOPPED: u8 = 14;
@@ -128,13 +128,13 @@ fn run_daemon(root: &Root, start_uptime_secs: u64) -> Result<(), Exit> {
     }
     let facts = StartFacts::read(root)?;
     // Reject a copy of the program at another path before it reads any of the node's state.
-    start::check_program_path(&facts).map_err(|error| Exit::from_error(error.exit_code(), &error))?;
+    startup::check_program_path(&facts).map_err(|error| Exit::from_error(error.exit_code(), &error))?;
     if remove_identity::is_in_progress(root) {
         return Err(resume_identity_removal(root)?);
     }
-    let left = start::read_installed_facts(root)?;
+    let left = startup::read_installed_facts(root)?;
     let installed =
-        start::check_start_conditions(&facts, left).map_err(|error| Exit::from_error(error.exit_code(), &error))?;
+        startup::check_start_conditions(&facts, left).map_err(|error| Exit::from_error(error.exit_code(), &error))?;
     let state = StateDir::lock(root, "managed-run")?;
     require_not_stopped_by_owner(root, &state)?;
     let trust = TrustConfig::load(root).map_err(Failure::into_config_exit)?;

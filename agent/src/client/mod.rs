@@ -9,6 +9,7 @@ pub mod config;
 pub mod download;
 pub mod hint;
 pub mod proxy;
+pub(crate) mod reply;
 pub mod retry;
 pub mod tls;
 pub mod transport;

@@ -30,9 +30,9 @@ use crate::install::discover::announce_machine;
 use crate::install::wait::{StepError, WaitError, load_or_request_grant};
 use crate::install::{Installation, fetch_machine_state, stage};
 use crate::inventory;
-use crate::managed::usage::os_version;
 use crate::owners::policy;
 use crate::provisioning::{AttemptError, Outcome, ProvisionProgram, Provisioning};
+use crate::usage::os_version;
 
 /// Short, because a person is watching.
 const POLL: Duration = Duration::from_secs(1);

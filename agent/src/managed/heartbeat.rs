@@ -31,11 +31,10 @@ use thiserror::Error;
 use tokio::time::{sleep, timeout};
 
 use super::names;
-use super::reply::LenientReply;
 use super::shared::{AppliedStates, DaemonState};
 use super::updates::attach_updates_that_fit;
-use super::usage::Readings;
 use crate::apt::stall;
+use crate::client::reply::LenientReply;
 use crate::client::retry::{Backoff, RetryPolicy};
 use crate::client::transport::Transport;
 use crate::client::{CallError, Client};
@@ -49,6 +48,7 @@ use crate::orders::inbox::offer::Offer;
 use crate::orders::inbox::{ExitReason, OrderInbox};
 use crate::owners::policy::Policy;
 use crate::runtime::nvidia::GpuUsage;
+use crate::usage::Readings;
 
 /// Longest wait for another loop, so that this one is still seen to be alive.
 const WAIT_MAX: Duration = Duration::from_secs(60);

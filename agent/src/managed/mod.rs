@@ -27,17 +27,14 @@ pub mod heartbeat;
 mod jobs;
 pub mod keys;
 mod names;
-mod reply;
 mod requests;
 mod results;
 mod runtime;
 pub mod shared;
 mod stacks;
-pub mod start;
 mod trial;
 pub mod unseal;
 mod updates;
-pub mod usage;
 
 use std::cell::RefCell;
 use std::path::PathBuf;
@@ -55,9 +52,7 @@ use self::heartbeat::HeartbeatLoop;
 use self::jobs::JobsLoop;
 use self::keys::KeysLoop;
 use self::shared::DaemonState;
-use self::start::VerifiedInstall;
 use self::trial::TrialLoop;
-use self::usage::{SAMPLE_EVERY, Sampler};
 use crate::client::Client;
 use crate::client::retry::Backoff;
 use crate::client::transport::Transport;
@@ -71,7 +66,9 @@ pub use crate::orders::inbox::ExitReason;
 use crate::orders::inbox::OrderInbox;
 use crate::orders::remove_identity;
 use crate::queries::QuerySources;
+use crate::startup::VerifiedInstall;
 use crate::systemd::{JobRunner, Runner};
+use crate::usage::{SAMPLE_EVERY, Sampler};
 
 /// How long PID 1 may take to count the failed units.
 const COUNT_WITHIN: Duration = Duration::from_secs(5);

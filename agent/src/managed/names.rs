@@ -92,7 +92,7 @@ mod tests {
     use crate::host::scratch::Scratch;
     use crate::host::state::StateDir;
     use crate::host::status::{AgentStatus, StatusFile};
-    use crate::managed::usage::{Readings, Sampler};
+    use crate::usage::{Readings, Sampler};
     use lucia_daemon::notify::Notifier;
 
     #[test]

@@ -9,13 +9,13 @@ use lucia_proto::node::heartbeat::{Runtime, RuntimeState};
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
-use super::usage::SAMPLE_EVERY;
 use crate::apt::machine::DpkgStamp;
 use crate::client::retry::{Backoff, RetryPolicy};
 use crate::host::root::Root;
 use crate::runtime::nvidia::{self, GpuUsage};
 use crate::runtime::{RuntimeSetup, check_runtime};
 use crate::systemd::Runner;
+use crate::usage::SAMPLE_EVERY;
 
 const CHECK_EVERY: Duration = Duration::from_secs(15 * 60);
 /// A failure at boot often passes, while each run of a hung nvidia-smi can leave a process that nothing kills.

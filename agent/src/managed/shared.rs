@@ -29,9 +29,9 @@ use crate::host::state::StateDir;
 use crate::host::status::{AgentStatus, CallRefusal, RefusalReason, StatusFile, error_gist};
 use crate::identity::Certificate;
 use crate::keys::OrderedKeys;
-use crate::managed::usage::Readings;
 use crate::queries::updates::SharedUpdates;
 use crate::runtime::nvidia::GpuUsage;
+use crate::usage::Readings;
 
 /// A loop counts as stuck if it works this long, or sleeps this much longer than it announced.
 pub const SLACK: Duration = Duration::from_secs(150);

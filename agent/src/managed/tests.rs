@@ -136,7 +136,7 @@ impl DaemonFixture {
             clock,
             Notifier::disabled(),
         ));
-        let installed = start::installed_for_tests(self.installed());
+        let installed = crate::startup::installed_for_tests(self.installed());
         let transport = fake.clone();
         let (begun, down) = (tokio::time::Instant::now(), self.down.clone());
         let down = move || down.contains(&begun.elapsed().as_secs()).then_some(LdapError::Timeout);

@@ -19,7 +19,7 @@ use crate::host::root::Root;
 use crate::inventory::memory;
 
 /// Interval between readings.
-pub(super) const SAMPLE_EVERY: Duration = Duration::from_secs(30);
+pub(crate) const SAMPLE_EVERY: Duration = Duration::from_secs(30);
 /// How much of these files is read; only the first line matters.
 const LINE_MAX: u64 = 4096;
 

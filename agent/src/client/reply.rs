@@ -9,21 +9,21 @@ use serde_json::Value;
 /// [`lucia_proto::node::heartbeat::HeartbeatReply`], with its orders still unparsed.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-pub(super) struct LenientReply {
+pub(crate) struct LenientReply {
     /// Always true.
     #[serde(rename = "accepted")]
     _accepted: bool,
     /// The chain value for the next heartbeat.
-    pub(super) chain: Option<Digest>,
+    pub(crate) chain: Option<Digest>,
     #[serde(default)]
-    pub(super) frozen: bool,
+    pub(crate) frozen: bool,
     /// The approved name, while it differs from the certificate's.
-    pub(super) hostname: Option<Hostname>,
+    pub(crate) hostname: Option<Hostname>,
     /// Any trust data that the node lacks, and the next order. Each part is parsed separately.
-    pub(super) orders: Option<Value>,
+    pub(crate) orders: Option<Value>,
     /// The controller's capabilities; unknown members are ignored.
     #[serde(default)]
-    pub(super) extensions: Extensions,
+    pub(crate) extensions: Extensions,
 }
 
 #[cfg(test)]
