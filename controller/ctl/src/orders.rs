@@ -3,6 +3,7 @@
 pub(crate) mod confirmed;
 pub(crate) mod fingerprint;
 pub(crate) mod follow;
+pub(crate) mod job_targets;
 pub(crate) mod order;
 pub(crate) mod rollout;
 pub(crate) mod screen;

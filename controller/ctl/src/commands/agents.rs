@@ -15,8 +15,9 @@ use lucia_proto::orders::{Body, Draft, OrderKind, UpdateAgent};
 use lucia_proto::pki::manifest::ReleaseVersion;
 use serde::Serialize;
 
-use super::jobs::{JobOptions, JobTargets, watch_job};
+use super::jobs::watch_job;
 use crate::orders::follow::NOT_DONE;
+use crate::orders::job_targets::{JobOptions, JobTargets};
 use crate::output::print_note;
 use crate::output::table::{PrintedRow, Tone, plain_cell, plain_cell_or, render_table_or_message};
 use crate::output::text::abbreviated_list;

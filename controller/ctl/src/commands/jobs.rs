@@ -1,23 +1,19 @@
 //! `exec`, `restart`, `stop` and `result`: jobs that nodes run on an owner's order.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::collections::BTreeSet;
+use std::path::Path;
 
 use clap::{Arg, Args};
 use lucia_people::api::calls::PeopleCall;
-use lucia_people::api::host_api::NodeLine;
 use lucia_people::api::jobs::ProgressView;
 use lucia_people::api::owner_api::DraftView;
 use lucia_people::api::scripts::{ScriptName, ScriptView};
 use lucia_people::api::waves::{RolloutView, WaveState};
-use lucia_people::text::name_order::natural_sort_key;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::{ORDER_LIFETIME_MAX, SCRIPT_MEMORY_MIB};
 use lucia_proto::base::names::BadAccountName;
-use lucia_proto::base::text::{escape, parse_duration, pluralize};
-use lucia_proto::node::liveness::Liveness;
+use lucia_proto::base::text::{escape, pluralize};
 use lucia_proto::orders::{
     BadServiceName, Body, Draft, Exec, ExecStop, Interpreter, OrderBody as _, OrderCode, OrderId, OrderKind, Restart,
     RestartService, Script, ServiceName, parse_script_seconds,
@@ -29,16 +25,15 @@ use super::scripts::{self, ScriptError};
 use crate::client::OwnerIdentity;
 use crate::orders::confirmed::Confirmations;
 use crate::orders::follow::{JobFollower, WaitMode};
+use crate::orders::job_targets::{JobOptions, JobTargets};
 use crate::orders::order;
-use crate::orders::rollout::{self, JobPlan, WaveOptions};
+use crate::orders::rollout;
 use crate::orders::sign::{self, SignError};
-use crate::orders::verified_names;
 use crate::output::print_note;
 use crate::problem::{FAILED, Failure, NOT_FOUND, USAGE, problems};
 use crate::roster;
-use crate::select::find::matches_name_id_or_code;
 use crate::select::prefix::IdPrefix;
-use crate::select::{NodeChoice, Selection, SelectionError, labeled_nodes, single_list};
+use crate::select::{NodeChoice, Selection, labeled_nodes, single_list};
 use crate::session::{Invocation, Session};
 
 problems! {
@@ -49,8 +44,6 @@ problems! {
             ["Name the nodes, as in web-1,web-2, or use --label or --all. Then give a file, -c 'COMMAND' in quotes, or --script NAME."];
         NoScriptFile(file: String) = "not_found", NOT_FOUND, ["there is no script file \"{}\" on this computer", escape(file)],
             ["to run a command on the nodes, give it with -c"];
-        NodeAsFile(file: String) = "", USAGE, ["{} is a node, but a script file was expected", escape(file)],
-            ["To run a command, give it with -c. To run the file of that name, write ./{}", escape(file)];
         NotAScript(code: VerificationCode, kind: OrderKind) = "not_a_script", FAILED,
             ["cannot stop order {code} ({}): only scripts can be stopped", kind.as_str()],
             ["if it has waves, cancel those that have not started: luciactl orders cancel {code}{}",
@@ -63,32 +56,6 @@ problems! {
             ["To cancel those that have not started: luciactl orders cancel {code}"];
         NoNodes(code: VerificationCode) = "not_found", NOT_FOUND, ["nothing to stop: the nodes of order {code} have been removed"];
     }
-}
-
-#[derive(Debug, Args)]
-pub(super) struct JobOptions {
-    #[command(flatten)]
-    pub(super) nodes: NodeChoice,
-    /// How long an offline or busy node may still start the job, from 1m to 24h [default: 24h; for a restart 1h, and more with waves].
-    #[arg(long, value_name = "DURATION", value_parser = parse_lifetime)]
-    valid_for: Option<Duration>,
-    /// Sign without asking. Labels and saved scripts must have been set or confirmed on this computer before.
-    #[arg(long)]
-    pub(super) yes: bool,
-    /// Print the order's code and exit after signing.
-    #[arg(long)]
-    pub(super) no_wait: bool,
-    #[command(flatten)]
-    pub(super) waves: WaveOptions,
-    /// The file of a script, taken from the end of the positional arguments.
-    #[arg(skip)]
-    script_file: Option<PathBuf>,
-}
-
-fn parse_lifetime(text: &str) -> Result<Duration, &'static str> {
-    parse_duration(text)
-        .filter(|span| (Duration::from_secs(60)..=ORDER_LIFETIME_MAX).contains(span))
-        .ok_or("expected 1m to 24h, for example 30m or 2h")
 }
 
 #[derive(Debug, Args)]
@@ -254,108 +221,6 @@ async fn submit_job(
 ) -> Result<Draft, Failure> {
     let targets = JobTargets::choose(session, me, options, body.kind()).await?;
     targets.submit(session, me, body, warning, &BTreeSet::new()).await
-}
-
-/// The nodes that a job's options choose.
-pub(super) struct JobTargets<'a> {
-    options: &'a JobOptions,
-    fleet: Vec<NodeLine>,
-    selection: Selection,
-}
-
-impl<'a> JobTargets<'a> {
-    pub(super) async fn choose(
-        session: &Session,
-        me: &OwnerIdentity,
-        options: &'a JobOptions,
-        kind: OrderKind,
-    ) -> Result<Self, Failure> {
-        let client = &session.client;
-        roster::require_signing_permission(client, me, &[kind]).await?;
-        let fleet = client.fetch_nodes().await?.nodes;
-        let is_node = |word: &str| fleet.iter().any(|node| matches_name_id_or_code(node, word));
-        if let Some(file) =
-            options.script_file.as_deref().and_then(Path::to_str).filter(|file| file.split(',').all(is_node))
-        {
-            return Err(JobOrderError::NodeAsFile(file.to_owned()).into());
-        }
-        let mut selection =
-            Selection::new(client, me, &fleet, &options.nodes.node_names(), &options.nodes.label).await?;
-        if options.nodes.all {
-            selection.add_all_active_nodes(&fleet)?;
-            verified_names::warn_about_omitted_nodes(client, me, |node| selection.nodes.contains(node)).await?;
-        }
-        Ok(Self { options, fleet, selection })
-    }
-
-    /// Chooses nodes that signed orders name, leaving out those that have since been removed.
-    pub(super) async fn choose_with_defaults(
-        session: &Session,
-        me: &OwnerIdentity,
-        options: &'a JobOptions,
-        kind: OrderKind,
-        ids: &BTreeSet<NodeId>,
-    ) -> Result<Self, Failure> {
-        let mut targets = Self::choose(session, me, options, kind).await?;
-        let members = targets.fleet.iter().filter(|node| !node.is_leaving_or_gone() && ids.contains(&node.node_id));
-        targets.selection.nodes.extend(members.map(|node| node.node_id.clone()));
-        Ok(targets)
-    }
-
-    pub(super) const fn ids(&self) -> &BTreeSet<NodeId> {
-        &self.selection.nodes
-    }
-
-    /// Returns the names of some nodes, as `--node` takes them.
-    pub(super) fn join_names(&self, nodes: &BTreeSet<NodeId>) -> String {
-        let lines = self.fleet.iter().filter(|line| nodes.contains(&line.node_id));
-        lines.map(|line| line.hostname.as_str()).collect::<Vec<_>>().join(",")
-    }
-
-    pub(super) fn count(&self) -> usize {
-        self.selection.nodes.len()
-    }
-
-    /// Whether several nodes would run the job at the same time.
-    pub(super) fn is_all_at_once(&self) -> bool {
-        self.count() > 1 && !self.options.waves.is_requested()
-    }
-
-    pub(super) fn contains(&self, node: &NodeId) -> bool {
-        self.selection.nodes.contains(node)
-    }
-
-    pub(super) fn leave_out(&mut self, node: &NodeId) {
-        self.selection.nodes.remove(node);
-        self.selection.resolved.retain(|resolved| resolved.node != *node);
-    }
-
-    /// Like [`submit_job`]. The `idle` nodes have nothing to do, so they would prove nothing in an early wave.
-    pub(super) async fn submit(
-        &self,
-        session: &Session,
-        me: &OwnerIdentity,
-        body: &Body,
-        warning: &str,
-        idle: &BTreeSet<NodeId>,
-    ) -> Result<Draft, Failure> {
-        let Self { options, fleet, selection } = self;
-        let lines: BTreeMap<_, _> = fleet.iter().map(|line| (&line.node_id, line)).collect();
-        let mut nodes: Vec<_> = selection.nodes.iter().cloned().collect();
-        nodes.sort_by_cached_key(|node| {
-            let typed = selection.resolved.iter().position(|one| !one.new_under_label && one.node == *node);
-            let line = lines.get(node);
-            // An offline node would hold up later waves.
-            let is_offline = line.is_none_or(|line| line.state != Liveness::Online);
-            let name = line.map(|line| natural_sort_key(line.hostname.as_str()));
-            (typed.unwrap_or(usize::MAX), is_offline, idle.contains(node), name)
-        });
-        let (waves, valid_for, resolved) = (options.waves, options.valid_for, &selection.resolved);
-        let plan = JobPlan { body, nodes, waves, valid_for, resolved, warning };
-        let drafts = plan.confirm_and_submit(session, me, fleet, options.yes).await?;
-        selection.save_label_confirmations(me, &drafts);
-        Ok(drafts.into_iter().next().ok_or(SelectionError::NoNodes)?)
-    }
 }
 
 /// What `--no-wait` prints.

@@ -10,7 +10,8 @@ use clap::{Args, Subcommand};
 use lucia_proto::orders::{Body, Draft, InstallRuntime, OrderKind, StackAction};
 
 use self::manage::{StackChange, StackTarget};
-use super::jobs::{JobOptions, JobTargets, watch_job};
+use super::jobs::watch_job;
+use crate::orders::job_targets::{JobOptions, JobTargets};
 use crate::problem::Failure;
 use crate::select::{NodeChoice, single_list};
 use crate::session::Session;

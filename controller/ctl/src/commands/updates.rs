@@ -19,9 +19,10 @@ use lucia_proto::orders::{Body, Draft, InstallUpdates, OrderKind, UpdateScope};
 use serde::Serialize;
 use tokio::time::sleep;
 
-use super::jobs::{JobOptions, JobTargets, watch_job};
+use super::jobs::watch_job;
 use crate::call_error::CallError;
 use crate::orders::follow::NOT_DONE;
+use crate::orders::job_targets::{JobOptions, JobTargets};
 use crate::output::print_note;
 use crate::output::table::{Screen, Tone, plain_cell, plain_cell_or, render_table};
 use crate::output::text::{abbreviated_list, format_update_facts};

@@ -20,10 +20,10 @@ use serde::Serialize;
 
 use super::manage::{parse_stack_timeout, watch_change};
 use crate::client::OwnerIdentity;
-use crate::commands::jobs::{JobOptions, JobTargets};
 use crate::files::display_path;
 use crate::join_tokens::JoinTokenList;
 use crate::keys::owner_key::OwnerKeyError;
+use crate::orders::job_targets::{JobOptions, JobTargets};
 use crate::orders::state_orders;
 use crate::output::print_note;
 use crate::output::text::abbreviated_list;

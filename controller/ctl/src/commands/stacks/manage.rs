@@ -15,7 +15,8 @@ use lucia_proto::stacks::names::StackName;
 use lucia_proto::stacks::status::{StackState, StackStatus};
 use tokio::time::sleep;
 
-use crate::commands::jobs::{JobOptions, JobTargets, watch_job};
+use crate::commands::jobs::watch_job;
+use crate::orders::job_targets::{JobOptions, JobTargets};
 use crate::orders::state_orders;
 use crate::output::print_note;
 use crate::output::text::abbreviated_list;

@@ -1,0 +1,160 @@
+//! The options that every job takes, and the nodes that they choose.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::Args;
+use lucia_people::api::host_api::NodeLine;
+use lucia_people::text::name_order::natural_sort_key;
+use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::limits::ORDER_LIFETIME_MAX;
+use lucia_proto::base::text::{escape, parse_duration};
+use lucia_proto::node::liveness::Liveness;
+use lucia_proto::orders::{Body, Draft, OrderKind};
+
+use crate::client::OwnerIdentity;
+use crate::orders::rollout::{JobPlan, WaveOptions};
+use crate::orders::verified_names;
+use crate::problem::{Failure, USAGE, problems};
+use crate::roster;
+use crate::select::find::matches_name_id_or_code;
+use crate::select::{NodeChoice, Selection, SelectionError};
+use crate::session::Session;
+
+problems! {
+    /// Why no nodes were chosen.
+    enum TargetError {
+        NodeAsFile(file: String) = "", USAGE, ["{} is a node, but a script file was expected", escape(file)],
+            ["To run a command, give it with -c. To run the file of that name, write ./{}", escape(file)];
+    }
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct JobOptions {
+    #[command(flatten)]
+    pub(crate) nodes: NodeChoice,
+    /// How long an offline or busy node may still start the job, from 1m to 24h [default: 24h; for a restart 1h, and more with waves].
+    #[arg(long, value_name = "DURATION", value_parser = parse_lifetime)]
+    valid_for: Option<Duration>,
+    /// Sign without asking. Labels and saved scripts must have been set or confirmed on this computer before.
+    #[arg(long)]
+    pub(crate) yes: bool,
+    /// Print the order's code and exit after signing.
+    #[arg(long)]
+    pub(crate) no_wait: bool,
+    #[command(flatten)]
+    pub(crate) waves: WaveOptions,
+    /// The file of a script, taken from the end of the positional arguments.
+    #[arg(skip)]
+    pub(crate) script_file: Option<PathBuf>,
+}
+
+fn parse_lifetime(text: &str) -> Result<Duration, &'static str> {
+    parse_duration(text)
+        .filter(|span| (Duration::from_secs(60)..=ORDER_LIFETIME_MAX).contains(span))
+        .ok_or("expected 1m to 24h, for example 30m or 2h")
+}
+
+/// The nodes that a job's options choose.
+pub(crate) struct JobTargets<'a> {
+    options: &'a JobOptions,
+    fleet: Vec<NodeLine>,
+    selection: Selection,
+}
+
+impl<'a> JobTargets<'a> {
+    pub(crate) async fn choose(
+        session: &Session,
+        me: &OwnerIdentity,
+        options: &'a JobOptions,
+        kind: OrderKind,
+    ) -> Result<Self, Failure> {
+        let client = &session.client;
+        roster::require_signing_permission(client, me, &[kind]).await?;
+        let fleet = client.fetch_nodes().await?.nodes;
+        let is_node = |word: &str| fleet.iter().any(|node| matches_name_id_or_code(node, word));
+        if let Some(file) =
+            options.script_file.as_deref().and_then(Path::to_str).filter(|file| file.split(',').all(is_node))
+        {
+            return Err(TargetError::NodeAsFile(file.to_owned()).into());
+        }
+        let mut selection =
+            Selection::new(client, me, &fleet, &options.nodes.node_names(), &options.nodes.label).await?;
+        if options.nodes.all {
+            selection.add_all_active_nodes(&fleet)?;
+            verified_names::warn_about_omitted_nodes(client, me, |node| selection.nodes.contains(node)).await?;
+        }
+        Ok(Self { options, fleet, selection })
+    }
+
+    /// Chooses nodes that signed orders name, leaving out those that have since been removed.
+    pub(crate) async fn choose_with_defaults(
+        session: &Session,
+        me: &OwnerIdentity,
+        options: &'a JobOptions,
+        kind: OrderKind,
+        ids: &BTreeSet<NodeId>,
+    ) -> Result<Self, Failure> {
+        let mut targets = Self::choose(session, me, options, kind).await?;
+        let members = targets.fleet.iter().filter(|node| !node.is_leaving_or_gone() && ids.contains(&node.node_id));
+        targets.selection.nodes.extend(members.map(|node| node.node_id.clone()));
+        Ok(targets)
+    }
+
+    pub(crate) const fn ids(&self) -> &BTreeSet<NodeId> {
+        &self.selection.nodes
+    }
+
+    /// Returns the names of some nodes, as `--node` takes them.
+    pub(crate) fn join_names(&self, nodes: &BTreeSet<NodeId>) -> String {
+        let lines = self.fleet.iter().filter(|line| nodes.contains(&line.node_id));
+        lines.map(|line| line.hostname.as_str()).collect::<Vec<_>>().join(",")
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.selection.nodes.len()
+    }
+
+    /// Whether several nodes would run the job at the same time.
+    pub(crate) fn is_all_at_once(&self) -> bool {
+        self.count() > 1 && !self.options.waves.is_requested()
+    }
+
+    pub(crate) fn contains(&self, node: &NodeId) -> bool {
+        self.selection.nodes.contains(node)
+    }
+
+    pub(crate) fn leave_out(&mut self, node: &NodeId) {
+        self.selection.nodes.remove(node);
+        self.selection.resolved.retain(|resolved| resolved.node != *node);
+    }
+
+    /// Shows the job, signs it, and returns its first order. `warning` goes above the question.
+    /// The `idle` nodes have nothing to do, so they would prove nothing in an early wave.
+    pub(crate) async fn submit(
+        &self,
+        session: &Session,
+        me: &OwnerIdentity,
+        body: &Body,
+        warning: &str,
+        idle: &BTreeSet<NodeId>,
+    ) -> Result<Draft, Failure> {
+        let Self { options, fleet, selection } = self;
+        let lines: BTreeMap<_, _> = fleet.iter().map(|line| (&line.node_id, line)).collect();
+        let mut nodes: Vec<_> = selection.nodes.iter().cloned().collect();
+        nodes.sort_by_cached_key(|node| {
+            let typed = selection.resolved.iter().position(|one| !one.new_under_label && one.node == *node);
+            let line = lines.get(node);
+            // An offline node would hold up later waves.
+            let is_offline = line.is_none_or(|line| line.state != Liveness::Online);
+            let name = line.map(|line| natural_sort_key(line.hostname.as_str()));
+            (typed.unwrap_or(usize::MAX), is_offline, idle.contains(node), name)
+        });
+        let (waves, valid_for, resolved) = (options.waves, options.valid_for, &selection.resolved);
+        let plan = JobPlan { body, nodes, waves, valid_for, resolved, warning };
+        let drafts = plan.confirm_and_submit(session, me, fleet, options.yes).await?;
+        selection.save_label_confirmations(me, &drafts);
+        Ok(drafts.into_iter().next().ok_or(SelectionError::NoNodes)?)
+    }
+}
