@@ -139,6 +139,8 @@ const ORDER: &[(&str, &[&str])] = &[
             "init",
             "status",
             "watch",
+            "command",
+            "site",
             "cli",
         ],
     ),

@@ -1,28 +1,18 @@
 //! The command line, one file per noun. Each verb is a variant of its noun's enum plus one function.
 //!
-//! Shared code is in `console` (output and prompts), `user` (settings and privileges) and `state` (ledger and roster).
+//! Root's commands are in `site`, and what all commands share is in `command`.
 
 mod audit;
-mod backup;
-mod ca;
-mod console;
 mod controller;
 mod directory;
-mod doctor;
 mod fleet;
 mod join_token;
 mod node;
 mod orchestrator;
 mod owner;
 mod provisioning;
-mod restore;
-mod review;
 mod roster;
 mod service;
-mod setup;
-mod site;
-mod state;
-mod user;
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -33,9 +23,10 @@ use lucia_daemon::exit::{self, Exit};
 use lucia_proto::node::provisioning::is_jwt_argument;
 use lucia_proto::orders::join_tokens::contains_join_token;
 
-use self::console::{VerbResult, print};
-use self::user::load_and_drop_root;
+use crate::command::console::{VerbResult, print};
+use crate::command::user::load_and_drop_root;
 use crate::config::DEFAULT_PATH;
+use crate::site::{backup, ca, doctor, restore, setup};
 
 const EXAMPLES: &str = "\
 Examples:

@@ -34,6 +34,8 @@
 //! | [`renewal`] | how does the worker get another CA or key? |
 //! | [`status`] | what should a person know? |
 //! | [`watch`] | when to take the next turn |
+//! | `command` | how does a command print, ask, drop root and get the ledger? |
+//! | `site` | how does root set up, check, back up and restore the site? |
 //! | [`cli`] | which command was given? |
 
 pub mod answers;
@@ -42,6 +44,7 @@ pub mod backup;
 pub mod bundle_update;
 pub mod ca;
 pub mod cli;
+mod command;
 pub mod config;
 pub mod controller_journal;
 pub mod controllers;
@@ -64,6 +67,7 @@ pub mod provisioning;
 pub mod queue;
 mod remote;
 pub mod renewal;
+mod site;
 pub mod state_dir;
 pub mod status;
 pub mod survey;

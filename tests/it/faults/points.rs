@@ -302,15 +302,15 @@ pub(crate) const WRITES: &[(&str, usize)] = &[
     // They write to a pipe.
     ("worker/src/backup/archive.rs", 4),
     // A recovery starts over when it is repeated. The tests of backups kill it at each sync.
-    ("worker/src/cli/ca.rs", 1),
-    ("worker/src/cli/restore.rs", 8),
-    ("worker/src/cli/site.rs", 2),
+    ("worker/src/site/ca.rs", 1),
+    ("worker/src/site/restore.rs", 8),
+    ("worker/src/site/services.rs", 2),
     ("worker/src/owners/roster.rs", 3),
     ("worker/src/cycle.rs", 3),
     ("worker/src/cycle/deliver.rs", 1),
     // `setup` creates each file once, or replaces its list of names, and is safe to repeat. Its own test kills it at each sync.
-    ("worker/src/cli/setup/root_key.rs", 5),
-    ("worker/src/cli/setup/steps.rs", 2),
+    ("worker/src/site/setup/root_key.rs", 5),
+    ("worker/src/site/setup/steps.rs", 2),
     // In /run, and rewritten by each start.
     ("agent/src/release/report.rs", 1),
     // These only call a wrapper, of the same name, around a write that is counted above.

@@ -14,8 +14,8 @@ use lucia_proto::base::text::{escape, pluralize};
 use lucia_proto::files::audit_chain::AuditChain;
 use lucia_proto::files::owner_queue::{AuditHeadFile, OwnerFile};
 
-use super::console::{Output, VerbResult, confirm_number, print};
-use super::state::{begin_transaction, open_ledger};
+use crate::command::console::{Output, VerbResult, confirm_number, print};
+use crate::command::state::{begin_transaction, open_ledger};
 use crate::config::Config;
 use crate::ledger::{AuditAnchor, Entry, Ledger};
 use crate::owners::queue::OwnerQueue;

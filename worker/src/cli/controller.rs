@@ -8,8 +8,8 @@ use lucia_daemon::exit::Exit;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::pki::key::Fingerprint;
 
-use super::console::{Output, VerbResult, parse_fingerprint};
-use super::state::{begin_transaction, open_ledger};
+use crate::command::console::{Output, VerbResult, parse_fingerprint};
+use crate::command::state::{begin_transaction, open_ledger};
 use crate::config::Config;
 use crate::controllers::{self, ControllerState, ListedController, WAITING_MAX, list_controllers, requested_key};
 use crate::files::endpoint_file_name;

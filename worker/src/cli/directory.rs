@@ -11,10 +11,10 @@ use lucia_proto::base::limits::CSR_PEM_MAX;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::UnixTime;
 
-use super::console::{Output, VerbResult, parse_argument, print, print_report};
-use super::state::{begin_transaction, open_ledger};
-use super::user::{become_state_dir_owner, become_state_dir_owner_temporarily, load_and_drop_root};
 use crate::ca::ServerCsr;
+use crate::command::console::{Output, VerbResult, parse_argument, print, print_report};
+use crate::command::state::{begin_transaction, open_ledger};
+use crate::command::user::{become_state_dir_owner, become_state_dir_owner_temporarily, load_and_drop_root};
 use crate::config::Config;
 use crate::directory::ldap::Ldap;
 use crate::directory::prepare::{AdminLogin, CONFIG_DN, Report, SOCKET, prepare_for_readers};

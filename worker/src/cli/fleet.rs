@@ -1,6 +1,6 @@
 //! The fleet's keys: `init` and `retire-key`.
 
-use std::io::{Read as _, Write as _};
+use std::io::Write as _;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
@@ -8,12 +8,10 @@ use clap::{Args, Subcommand};
 use lucia_daemon::clock::now;
 use lucia_daemon::exit::{self, Exit};
 use lucia_daemon::process::disable_core_dumps_and_ptrace;
-use lucia_proto::base::limits::CHAIN_PEM_MAX;
-use zeroize::Zeroizing;
 
-use super::console::{VerbResult, print};
-use super::state::lock_ledger;
-use super::user::{become_state_dir_owner, load_and_drop_root};
+use crate::command::console::{VerbResult, print, read_pem};
+use crate::command::state::lock_ledger;
+use crate::command::user::{become_state_dir_owner, load_and_drop_root};
 use crate::config::{Config, default_settings_text, parse_endpoint_names};
 use crate::init::{self, ExternalCa};
 use crate::renewal::rotate_worker_key;
@@ -119,16 +117,4 @@ fn read_external_ca(files: &ExternalCaFiles) -> Result<Option<ExternalCa>, Exit>
     };
     let text = |path: &Path| read_pem(path).map(|text| text.to_string());
     Ok(Some(ExternalCa { root: text(root)?, root_key: read_pem(root_key)?, issuing: text(issuing)? }))
-}
-
-pub(super) fn read_pem(path: &Path) -> Result<Zeroizing<String>, Exit> {
-    if path.is_dir() {
-        return Err(Exit::failed(format!("{} is a directory; name a file in it, such as root.key", path.display())));
-    }
-    let max = u64::try_from(CHAIN_PEM_MAX).unwrap_or(u64::MAX);
-    let mut text = Zeroizing::new(String::new());
-    std::fs::File::open(path)
-        .and_then(|file| file.take(max).read_to_string(&mut text))
-        .map_err(|error| Exit::failed(format!("cannot read {}: {error}; nothing was changed", path.display())))?;
-    Ok(text)
 }

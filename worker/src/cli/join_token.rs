@@ -8,8 +8,8 @@ use lucia_daemon::exit::Exit;
 use lucia_proto::base::names::JoinTokenName;
 use lucia_proto::orders::join_tokens::ListedJoinToken;
 
-use super::console::{Output, VerbResult};
-use super::state::{begin_transaction, open_ledger, read_roster};
+use crate::command::console::{Output, VerbResult};
+use crate::command::state::{begin_transaction, open_ledger, read_roster};
 use crate::config::Config;
 use crate::join_tokens::JoinTokens;
 use crate::ledger::Entry;

@@ -12,8 +12,10 @@ use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::journal::MachineRow;
 use lucia_proto::pki::key::{Fingerprint, VerificationCode};
 
-use super::console::{Output, VerbResult, confirm_number, parse_argument, parse_fingerprint, print, prompt_line};
-use super::state::{begin_transaction, open_ledger};
+use crate::command::console::{
+    Output, VerbResult, confirm_number, parse_argument, parse_fingerprint, print, prompt_line,
+};
+use crate::command::state::{begin_transaction, open_ledger};
 use crate::config::Config;
 use crate::controller_journal::{self, current_mark, read_and_check_continuity};
 use crate::decide::check_name_available;

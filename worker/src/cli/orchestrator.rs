@@ -9,13 +9,12 @@ use lucia_daemon::exit::Exit;
 use lucia_daemon::process::disable_core_dumps_and_ptrace;
 use lucia_proto::base::names::DnsName;
 
-use super::console::{VerbResult, print};
-use super::fleet::read_pem;
-use super::setup::find_root_key;
-use super::state::lock_ledger;
-use super::user::{become_state_dir_owner, load_and_drop_root};
+use crate::command::console::{VerbResult, print, read_pem};
+use crate::command::state::lock_ledger;
+use crate::command::user::{become_state_dir_owner, load_and_drop_root};
 use crate::config::Config;
 use crate::orchestrators::{self, ROLES};
+use crate::site::setup::find_root_key;
 use crate::state_dir::StateDir;
 
 #[derive(Debug, Subcommand)]

@@ -8,14 +8,16 @@ use lucia_daemon::exit::Exit;
 use lucia_people::text::display::trailing_hex_digits;
 use lucia_proto::base::limits::OWNER_KEYS_MAX;
 use lucia_proto::base::text::escape;
-use lucia_proto::owners::owner::{self, KeyUse, Owner, OwnerId, OwnerKey, OwnerName, Role};
+use lucia_proto::owners::owner::{KeyUse, Owner, OwnerName, Role};
 use lucia_proto::owners::roster::VerifiedRoster;
-use lucia_proto::pki::key::{Fingerprint, NodePublicKey, VerificationCode};
+use lucia_proto::pki::key::{Fingerprint, VerificationCode};
 use nix::sys::signal::SigSet;
-use serde::Serialize;
 
-use super::console::{Output, VerbResult, parse_argument, parse_fingerprint, print, print_report, prompt_line};
-use super::state::{edit_roster, open_ledger, read_roster};
+use crate::command::console::{
+    Output, VerbResult, parse_argument, parse_fingerprint, print, print_report, prompt_line,
+};
+use crate::command::members::{find_key, owner_rows, owners_table, role_name};
+use crate::command::state::{edit_roster, open_ledger, read_roster};
 use crate::config::Config;
 use crate::error_chain;
 use crate::owners::RosterEdit;
@@ -83,13 +85,6 @@ pub(super) enum RoleName {
     Viewer,
 }
 
-const fn role_name(role: Role) -> &'static str {
-    match role {
-        Role::Owner => "owner",
-        Role::Viewer => "viewer",
-    }
-}
-
 pub(super) fn run(verb: OwnerVerb, config: &Config) -> VerbResult {
     match verb {
         OwnerVerb::Pending(output) => output.render(&approvable_applications(config)?, pending_table),
@@ -128,43 +123,6 @@ fn approvable_applications(config: &Config) -> Result<Applications, Exit> {
     Ok(applications.without_revoked(open_ledger(config)?.1.records()))
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub(super) struct OwnerRow {
-    name: OwnerName,
-    role: Role,
-    owner: OwnerId,
-    keys: Vec<KeyRow>,
-}
-
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "camelCase")]
-struct KeyRow {
-    #[serde(rename = "use")]
-    key_use: KeyUse,
-    fingerprint: Option<Fingerprint>,
-    code: Option<VerificationCode>,
-}
-
-pub(super) fn owner_rows(roster: Option<&VerifiedRoster>) -> Vec<OwnerRow> {
-    roster.into_iter().flat_map(|roster| &roster.roster().owners).map(OwnerRow::from_owner).collect()
-}
-
-impl OwnerRow {
-    fn from_owner(owner: &Owner) -> Self {
-        let keys = owner.keys.iter().map(|key| {
-            // The roster was verified, so every key is valid.
-            let public = NodePublicKey::from_pem(&key.public_key_pem).ok();
-            KeyRow {
-                key_use: key.key_use,
-                fingerprint: public.as_ref().map(NodePublicKey::fingerprint),
-                code: public.as_ref().map(owner::verification_code),
-            }
-        });
-        Self { name: owner.name.clone(), role: owner.role, owner: owner.id.clone(), keys: keys.collect() }
-    }
-}
-
 fn pending_table(applications: &Applications) -> String {
     let mut out = String::new();
     if applications.open.is_empty() {
@@ -181,28 +139,6 @@ fn pending_table(applications: &Applications) -> String {
     }
     for problem in &applications.problems {
         let _ = writeln!(out, "\n! {}", escape(problem));
-    }
-    out
-}
-
-pub(super) fn owners_table(rows: &[OwnerRow]) -> String {
-    if rows.is_empty() {
-        return "There are no owners yet. Run `luciactl login` on your own computer, then `lucia-enrollment-worker \
-            owner pending` here.\n"
-            .to_owned();
-    }
-    let mut out = format!("{:<20} {:<7} KEYS\n", "NAME", "ROLE");
-    for OwnerRow { name, role, keys, .. } in rows {
-        for (at, key) in keys.iter().enumerate() {
-            let (name, role) = if at == 0 { (name.as_str(), role_name(*role)) } else { ("", "") };
-            let what = match key.key_use {
-                KeyUse::OwnerKey => "owner key",
-                KeyUse::OrderPasskey => "passkey",
-            };
-            let code = key.code.as_ref().map_or("-", VerificationCode::as_str);
-            let fingerprint = key.fingerprint.map(|fingerprint| fingerprint.to_string()).unwrap_or_default();
-            let _ = writeln!(out, "{name:<20} {role:<7} {what:<9} {code:<14} {fingerprint}");
-        }
     }
     out
 }
@@ -486,23 +422,4 @@ fn remove_key(config: &Config, name: &OwnerName, key: &str, assume_yes: bool) ->
             "Revoked the key permanently (roster version {version}). The other keys of {name} still work.\n{REVIEW_KEYS}"
         ))
     })
-}
-
-pub(super) fn find_key(person: &Owner, fingerprint_or_code: &str) -> Result<(OwnerKey, Fingerprint), String> {
-    let (text, typed) =
-        (fingerprint_or_code.to_ascii_lowercase(), Fingerprint::parse_lenient(fingerprint_or_code).ok());
-    let keys = person.keys.iter().filter_map(|key| {
-        let public = NodePublicKey::from_pem(&key.public_key_pem).ok()?;
-        let is_it = Some(public.fingerprint()) == typed || owner::verification_code(&public).as_str() == text;
-        is_it.then(|| (key, public.fingerprint()))
-    });
-    let name = &person.name;
-    match keys.collect::<Vec<_>>()[..] {
-        [(key, fingerprint)] => Ok((key.clone(), fingerprint)),
-        [] => Err(format!(
-            "{name} has no key with this fingerprint or code; nothing was changed. See `lucia-enrollment-worker owner \
-             list`"
-        )),
-        _ => Err(format!("{name} has two keys with this code; give the full fingerprint")),
-    }
 }

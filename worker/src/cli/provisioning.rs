@@ -20,10 +20,9 @@ use lucia_proto::orders::join_tokens::{JoinTokenState, ListedJoinToken};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::console::{Output, VerbResult, print_report};
-use super::fleet::read_pem;
-use super::state::{begin_transaction, open_ledger, read_roster};
-use super::user::load_and_drop_root;
+use crate::command::console::{Output, VerbResult, print_report, read_pem};
+use crate::command::state::{begin_transaction, open_ledger, read_roster};
+use crate::command::user::load_and_drop_root;
 use crate::config::{Config, ProvisioningConfig};
 use crate::cycle::lease_file_name;
 use crate::join_tokens::JoinTokens;
@@ -175,7 +174,7 @@ fn test_helper(config: &ProvisioningConfig, name: &Hostname, claims: Option<Clai
         || json!({"purpose": "choria_provisioning", "ou": "choria", "extensions": {}}).as_object().cloned();
     let facts = json!({"architecture": "x86_64", "serialNumber": "SAMPLE", "interfaces": [], "disks": []});
     let input = HelperInput::new(&challenge, Some(&keys), &facts, claims.or_else(sample_claims))?;
-    super::console::print(&format!("Running the helper for {identity}.\n"));
+    crate::command::console::print(&format!("Running the helper for {identity}.\n"));
     let output = helper::run(&config.helper_socket, &input).map_err(|error| {
         Failure::new(format!(
             "the helper failed: {}. See journalctl -t lucia-provisioning-helper",

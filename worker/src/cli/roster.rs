@@ -13,9 +13,9 @@ use lucia_proto::owners::policy::{OrderPolicy, Rule};
 use lucia_proto::owners::roster::{Roster, VerifiedRoster};
 use serde::Serialize;
 
-use super::console::{Output, VerbResult, parse_argument, print, prompt_line};
-use super::owner::{OwnerRow, owner_rows, owners_table};
-use super::state::{edit_roster, read_roster};
+use crate::command::console::{Output, VerbResult, parse_argument, print, prompt_line};
+use crate::command::members::{OwnerRow, owner_rows, owners_table};
+use crate::command::state::{edit_roster, read_roster};
 use crate::config::Config;
 
 #[derive(Debug, Subcommand)]

@@ -10,14 +10,14 @@ use lucia_daemon::notify::Notifier;
 use lucia_daemon::process::disable_core_dumps_and_ptrace;
 use tracing::{debug, info};
 
-use super::console::{Output, VerbResult, print_report};
-use super::setup::find_root_key;
-use super::site::Recovery;
-use super::user::{become_state_dir_owner, load_and_drop_root};
+use crate::command::console::{Output, VerbResult, print_report};
+use crate::command::user::{become_state_dir_owner, load_and_drop_root};
 use crate::config::Config;
 use crate::cycle::{CycleSummary, Worker};
 use crate::owners::queue::OwnerQueue;
 use crate::queue::Queue;
+use crate::site::services::Recovery;
+use crate::site::setup::find_root_key;
 use crate::status::{self, Status};
 use crate::watch::{WakeReason, Watch};
 

@@ -8,21 +8,20 @@ use lucia_daemon::exit::Exit;
 use lucia_durable::{DirRules, FileName, Owner, PrivateDir};
 use lucia_proto::base::digest::Digest;
 
-use super::console::{VerbResult, format_next_steps, print};
-use super::fleet::read_pem;
 use super::review::{remove_approved_controllers, review, revoke_tokens_and_orders};
+use super::services::{Recovery, Site};
 use super::setup::read_protected_root_key;
-use super::site::{Recovery, Site};
-use super::state::{lock_ledger, open_ledger};
-use super::user::{as_state_dir_owner, load_as_administrator};
 use crate::ca::IssuingCert;
+use crate::command::console::{VerbResult, format_next_steps, print, read_pem};
+use crate::command::state::{lock_ledger, open_ledger};
+use crate::command::user::{as_state_dir_owner, load_as_administrator};
 use crate::config::Config;
 use crate::files::{endpoint_file_name, known_file_name};
 use crate::renewal::{CaSource, RenewalReason, is_renewal_due, plan_renewal, renew_ca};
 use crate::state_dir::{Identity, StateDir};
 
 #[derive(Debug, Subcommand)]
-pub(super) enum CaVerb {
+pub(crate) enum CaVerb {
     /// Create the next issuing CA. Nodes move to it by themselves, and no service needs a restart.
     #[command(after_help = "Examples:\n  lucia-enrollment-worker ca renew --root-key /mnt/usb/root.key\n  \
         lucia-enrollment-worker ca renew --revoke --root-key /mnt/usb/root.key")]
@@ -30,7 +29,7 @@ pub(super) enum CaVerb {
 }
 
 #[derive(Debug, Args)]
-pub(super) struct RenewArgs {
+pub(crate) struct RenewArgs {
     /// The root key (unencrypted PKCS #8), which is not stored [default: the one on this host]
     #[arg(long, value_name = "FILE")]
     root_key: Option<PathBuf>,
@@ -45,7 +44,7 @@ pub(super) struct RenewArgs {
     if_due: bool,
 }
 
-pub(super) fn run(CaVerb::Renew(args): CaVerb, settings_path: &Path) -> VerbResult {
+pub(crate) fn run(CaVerb::Renew(args): CaVerb, settings_path: &Path) -> VerbResult {
     let config = &load_as_administrator(settings_path)?;
     let on_host = read_protected_root_key(&config.state_dir)?;
     if args.if_due {

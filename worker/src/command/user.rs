@@ -15,27 +15,27 @@ use lucia_daemon::process::{disable_core_dumps_and_ptrace, drop_root};
 use crate::config::Config;
 
 /// Reads the settings, then permanently drops root before opening anything else.
-pub(super) fn load_and_drop_root(settings_path: &Path) -> Result<Config, Exit> {
+pub(crate) fn load_and_drop_root(settings_path: &Path) -> Result<Config, Exit> {
     let config = Config::load(settings_path).map_err(Exit::config)?;
     become_state_dir_owner(&config)?;
     Ok(config)
 }
 
 /// Switches from root to the owner of the worker's directory, with that user's groups and the exchange group.
-pub(super) fn become_state_dir_owner(config: &Config) -> Result<(), Exit> {
+pub(crate) fn become_state_dir_owner(config: &Config) -> Result<(), Exit> {
     let Some((uid, gid)) = user_to_switch_to(&config.state_dir)? else { return Ok(()) };
     drop_root(uid, gid, Gid::from_raw(config.group)).map_err(user_switch_error)
 }
 
 /// For the one command that needs root again, to reach slapd's socket: root stays the real user. Its supplementary
 /// groups are dropped permanently, since slapd checks only the user and primary group.
-pub(super) fn become_state_dir_owner_temporarily(config: &Config) -> Result<(), Exit> {
+pub(crate) fn become_state_dir_owner_temporarily(config: &Config) -> Result<(), Exit> {
     let Some((uid, gid)) = user_to_switch_to(&config.state_dir)? else { return Ok(()) };
     setgroups(&[]).and_then(|()| setegid(gid)).and_then(|()| seteuid(uid)).map_err(user_switch_error)
 }
 
 /// Does part of a command of root's as the owner of the worker's directory, so that no link there can redirect root.
-pub(super) fn as_state_dir_owner<T>(config: &Config, work: impl FnOnce() -> Result<T, Exit>) -> Result<T, Exit> {
+pub(crate) fn as_state_dir_owner<T>(config: &Config, work: impl FnOnce() -> Result<T, Exit>) -> Result<T, Exit> {
     let Some((uid, gid)) = user_to_switch_to(&config.state_dir)? else { return work() };
     let (root_group, exchange) = (Gid::effective(), [Gid::from_raw(config.group)]);
     setgroups(&exchange).and_then(|()| setegid(gid)).and_then(|()| seteuid(uid)).map_err(user_switch_error)?;
@@ -45,12 +45,12 @@ pub(super) fn as_state_dir_owner<T>(config: &Config, work: impl FnOnce() -> Resu
 }
 
 /// Reads the settings for a command that uses root's files too. It runs as their owner, who need not be root.
-pub(super) fn load_as_administrator(settings_path: &Path) -> Result<Config, Exit> {
+pub(crate) fn load_as_administrator(settings_path: &Path) -> Result<Config, Exit> {
     require_administrator(settings_path)?;
     Config::load(settings_path).map_err(Exit::config)
 }
 
-pub(super) fn require_administrator(settings_path: &Path) -> Result<(), Exit> {
+pub(crate) fn require_administrator(settings_path: &Path) -> Result<(), Exit> {
     let owner = settings_dir(settings_path).metadata().map_or(0, |dir| dir.uid());
     if !Uid::effective().is_root() && Uid::effective().as_raw() != owner {
         return Err(Exit::failed("this command uses files that only root can open; run it as root"));
@@ -60,7 +60,7 @@ pub(super) fn require_administrator(settings_path: &Path) -> Result<(), Exit> {
     Ok(())
 }
 
-pub(super) fn settings_dir(settings_path: &Path) -> &Path {
+pub(crate) fn settings_dir(settings_path: &Path) -> &Path {
     settings_path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or_else(|| Path::new("."))
 }
 

@@ -21,15 +21,15 @@ use lucia_proto::pki::chain::Root;
 use nix::unistd::{Group, User};
 use zeroize::Zeroizing;
 
-use super::console::{VerbResult, parse_argument, print, prompt_line, prompt_line_or_end, to_failure};
+use super::services::{Recovery, Site, is_site_setting, systemctl};
 use super::setup::read_protected_root_key;
-use super::site::{Recovery, Site, is_site_setting, systemctl};
-use super::state::{begin_transaction, open_ledger};
-use super::user::{as_state_dir_owner, load_as_administrator, settings_dir};
 use crate::backup::archive::{ArchiveWriter, Contents, FileOwnership, PIECE_MAX, Part, SettingPath};
 use crate::backup::state::{self, BackupSettings, LastBackup};
 use crate::backup::{age, destination};
 use crate::bundle_update::parse_root_key;
+use crate::command::console::{VerbResult, parse_argument, print, prompt_line, prompt_line_or_end, to_failure};
+use crate::command::state::{begin_transaction, open_ledger};
+use crate::command::user::{as_state_dir_owner, load_as_administrator, settings_dir};
 use crate::config::Config;
 use crate::files::{OWN_FILES_MAX, known_file_name};
 use crate::owners::queue::OwnerQueue;
@@ -43,7 +43,7 @@ const PASTE_ATTEMPTS: usize = 3;
 const LOCK_WAIT: Duration = Duration::from_secs(600);
 
 #[derive(Debug, Subcommand)]
-pub(super) enum BackupVerb {
+pub(crate) enum BackupVerb {
     /// Create a recovery key, make the first backup, and enable the timer. Run it again to change the key.
     #[command(after_help = "Example:\n  lucia-enrollment-worker backup setup --to /mnt/backup/lucia")]
     Setup {
@@ -62,7 +62,7 @@ pub(super) enum BackupVerb {
     },
 }
 
-pub(super) fn run(verb: BackupVerb, settings_path: &Path) -> VerbResult {
+pub(crate) fn run(verb: BackupVerb, settings_path: &Path) -> VerbResult {
     let site = &Site { settings_path, config: &load_as_administrator(settings_path)? };
     Recovery::refuse_if_unfinished(settings_path)?;
     match verb {

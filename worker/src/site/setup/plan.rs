@@ -20,18 +20,18 @@ use super::names::NameChange;
 use super::root_key::{protected_dir, read_copies};
 use super::steps::{SetupStep, has_changed_since_start, program_output, run_program, socket_dir_tmpfiles_rules};
 use crate::backup;
-use crate::cli::site::{CONTROLLER, Site, WORKER};
 use crate::config::{Config, NameOrId, Settings, default_settings_text, parse_endpoint_names};
 use crate::files::has_files;
+use crate::site::services::{CONTROLLER, Site, WORKER};
 
 const CONTROLLER_TEMPLATE: &str = include_str!("../../../../controller/controller.toml");
 const COMPOSE_TEMPLATE: &str = include_str!("../../../../controller/compose.yaml");
 /// Apart from /etc/lucia/controller.toml, which would start the controller's service if its package is installed.
 pub(super) const COMPOSE_FILE: &str = "/etc/lucia/container/compose.yaml";
-pub(in crate::cli) const CONTAINER_TMPFILES: &str = "/etc/tmpfiles.d/lucia-container.conf";
+pub(in crate::site) const CONTAINER_TMPFILES: &str = "/etc/tmpfiles.d/lucia-container.conf";
 
 #[derive(Debug, Args)]
-pub(in crate::cli) struct SetupArgs {
+pub(crate) struct SetupArgs {
     /// The DNS name at which owners and servers reach this host. Required the first time.
     ///
     /// Another name replaces the first one. If the fleet already has an owner or a node, it is added instead.

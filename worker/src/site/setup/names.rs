@@ -24,7 +24,7 @@ impl NameChange {
 }
 
 /// Sets a top-level number, name or list of names in a settings file, and leaves the rest of its text as it is.
-pub(in crate::cli) fn set_value(settings: &str, key: &str, value: impl std::fmt::Debug) -> String {
+pub(in crate::site) fn set_value(settings: &str, key: &str, value: impl std::fmt::Debug) -> String {
     let table = DeTable::parse(settings).ok();
     let entry = table.iter().flat_map(|table| table.get_ref()).find(|(name, _)| name.get_ref() == key);
     let Some((_, old)) = entry else { return format!("{key} = {value:?}\n{settings}") };

@@ -9,8 +9,8 @@ use lucia_durable::{DirRules, FileLock, Owner, PrivateDir};
 use nix::unistd::{Uid, User};
 use serde::Deserialize;
 
-use super::console::print;
-use super::user::settings_dir;
+use crate::command::console::print;
+use crate::command::user::settings_dir;
 use crate::config::{Config, DEFAULT_PATH};
 use crate::files::known_file_name;
 use crate::program::Program;
@@ -163,7 +163,7 @@ pub(super) fn systemctl(arguments: &[&str]) -> Result<String, Exit> {
 
 /// A recovery that has begun. Until it ends, no service starts, not even after a reboot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Recovery {
+pub(crate) enum Recovery {
     Restore,
     Revoke,
 }
@@ -197,7 +197,7 @@ impl Recovery {
         std::fs::read_to_string(Self::file(settings_path)).is_ok_and(|text| text.lines().nth(1) == Some(input))
     }
 
-    pub(super) fn refuse_if_unfinished(settings_path: &Path) -> Result<(), Exit> {
+    pub(crate) fn refuse_if_unfinished(settings_path: &Path) -> Result<(), Exit> {
         let Some(command) = Self::unfinished(settings_path).map(Self::as_str) else { return Ok(()) };
         Err(Exit::failed(format!(
             "`lucia-enrollment-worker {command}` has not finished; first run it again, with the same options"

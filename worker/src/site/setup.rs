@@ -21,12 +21,14 @@ use nix::unistd::Uid;
 
 use self::host::SiteHost;
 pub(super) use self::names::set_value;
-pub(super) use self::plan::{CONTAINER_TMPFILES, SetupArgs};
-pub(super) use self::root_key::{find_root_key, protected_dir, read_protected_root_key, write_protected_root_key};
+pub(super) use self::plan::CONTAINER_TMPFILES;
+pub(crate) use self::plan::SetupArgs;
+pub(crate) use self::root_key::find_root_key;
+pub(super) use self::root_key::{protected_dir, read_protected_root_key, write_protected_root_key};
 pub(super) use self::steps::create_exchange_dirs;
-use super::console::{VerbResult, print};
-use super::user::settings_dir;
 use crate::backup::state::BackupSettings;
+use crate::command::console::{VerbResult, print};
+use crate::command::user::settings_dir;
 use crate::config::Config;
 use crate::config::DEFAULT_PATH;
 use crate::orchestrators;
@@ -34,7 +36,7 @@ use crate::status::root_key_reminder;
 
 const DNS_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(super) fn run(args: &SetupArgs, settings_path: &Path) -> VerbResult {
+pub(crate) fn run(args: &SetupArgs, settings_path: &Path) -> VerbResult {
     if settings_path != Path::new(DEFAULT_PATH) {
         return Err(Exit::new(CONFIG, format!("setup starts a service that reads {DEFAULT_PATH}; leave out --config")));
     }
@@ -43,7 +45,7 @@ pub(super) fn run(args: &SetupArgs, settings_path: &Path) -> VerbResult {
     }
     // The root key passes through this process. A system that refuses the protection is no reason to stop.
     let _ = disable_core_dumps_and_ptrace();
-    super::site::Recovery::refuse_if_unfinished(settings_path)?;
+    super::services::Recovery::refuse_if_unfinished(settings_path)?;
     let (host, steps) = plan::plan_setup(args, settings_path)
         .map_err(|exit| Exit::new(exit.code, format!("{}\nNothing was changed.", exit.message)))?;
     for (step, number) in steps.iter().zip(1..) {
@@ -66,7 +68,7 @@ pub(super) fn run(args: &SetupArgs, settings_path: &Path) -> VerbResult {
 }
 
 /// The unit runs this as root before each start, which covers an upgrade, a restored backup and `init` by hand.
-pub(super) fn run_root_key_protection(settings_path: &Path) -> VerbResult {
+pub(crate) fn run_root_key_protection(settings_path: &Path) -> VerbResult {
     if !nix::unistd::geteuid().is_root() {
         return Err(Exit::failed("only root can move the root key out of the worker's reach"));
     }

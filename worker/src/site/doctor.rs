@@ -20,13 +20,12 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::backup::{TIMER, is_closed_to_others};
-use super::console::{Output, VerbResult, print_report, to_failure};
-use super::fleet::read_pem;
+use super::services::{Recovery, Site, systemctl};
 use super::setup::read_protected_root_key;
-use super::site::{Recovery, Site, systemctl};
-use super::user::{as_state_dir_owner, load_as_administrator, settings_dir};
 use crate::backup::state::{BackupSettings, LastBackup};
 use crate::bundle_update::parse_root_key;
+use crate::command::console::{Output, VerbResult, print_report, read_pem, to_failure};
+use crate::command::user::{as_state_dir_owner, load_as_administrator, settings_dir};
 use crate::error_chain;
 use crate::state_dir::StateDir;
 use crate::status::{Status, collect_status};
@@ -41,7 +40,7 @@ const FREE_MIN: u64 = 512 << 20;
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  lucia-enrollment-worker doctor\n  \
     lucia-enrollment-worker doctor --root-key /mnt/usb/root.key")]
-pub(super) struct DoctorArgs {
+pub(crate) struct DoctorArgs {
     /// Also check that this offline copy of the root key still works.
     #[arg(long, value_name = "FILE")]
     root_key: Option<PathBuf>,
@@ -70,7 +69,7 @@ impl Check {
     }
 }
 
-pub(super) fn run(args: &DoctorArgs, settings_path: &Path) -> VerbResult {
+pub(crate) fn run(args: &DoctorArgs, settings_path: &Path) -> VerbResult {
     let site = &Site { settings_path, config: &load_as_administrator(settings_path)? };
     // Every other check would only report what follows from that.
     let checks = match Recovery::refuse_if_unfinished(settings_path) {

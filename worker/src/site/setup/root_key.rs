@@ -19,7 +19,7 @@ pub(crate) fn protected_dir(state_dir: &Path) -> PathBuf {
 }
 
 /// Reads the key from root's own directory, where the worker cannot have put it.
-pub(in crate::cli) fn read_protected_root_key(state_dir: &Path) -> Result<Option<Zeroizing<String>>, Exit> {
+pub(in crate::site) fn read_protected_root_key(state_dir: &Path) -> Result<Option<Zeroizing<String>>, Exit> {
     if !protected_dir(state_dir).exists() {
         return Ok(None);
     }
@@ -27,13 +27,13 @@ pub(in crate::cli) fn read_protected_root_key(state_dir: &Path) -> Result<Option
     Ok(key.map(|bytes| Zeroizing::new(String::from_utf8_lossy(&bytes).into_owned())))
 }
 
-pub(in crate::cli) fn write_protected_root_key(state_dir: &Path, key: &[u8]) -> Result<(), Exit> {
+pub(in crate::site) fn write_protected_root_key(state_dir: &Path, key: &[u8]) -> Result<(), Exit> {
     let dir = PrivateDir::create(&protected_dir(state_dir), DirRules::private())?;
     Ok(dir.create_new(&known_file_name(ROOT_KEY), key, 0o600)?)
 }
 
 /// Returns the key's path if it is on this host, as far as the caller may look.
-pub(in crate::cli) fn find_root_key(state_dir: &Path) -> Option<PathBuf> {
+pub(crate) fn find_root_key(state_dir: &Path) -> Option<PathBuf> {
     [state_dir.join("ca"), protected_dir(state_dir)]
         .map(|dir| dir.join(ROOT_KEY))
         .into_iter()

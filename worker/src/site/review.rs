@@ -12,9 +12,9 @@ use lucia_proto::owners::policy::Rule;
 use lucia_proto::owners::roster::Roster;
 use lucia_proto::pki::key::NodePublicKey;
 
-use super::console::{VerbResult, print, prompt_line_or_end};
-use super::owner::{find_key, owner_rows, owners_table};
-use super::state::{begin_transaction, open_ledger, read_roster};
+use crate::command::console::{VerbResult, print, prompt_line_or_end};
+use crate::command::members::{find_key, owner_rows, owners_table};
+use crate::command::state::{begin_transaction, open_ledger, read_roster};
 use crate::config::Config;
 use crate::ledger::{AuthorizedBy, Entry, Ledger, Records};
 use crate::orders::store::OrderStore;

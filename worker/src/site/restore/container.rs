@@ -7,8 +7,8 @@ use lucia_daemon::exit::Exit;
 use nix::unistd::User;
 
 use crate::backup::archive::{Backup, Part, SettingPath};
-use crate::cli::setup::{CONTAINER_TMPFILES, set_value};
 use crate::config::{Config, NameOrId, Settings};
+use crate::site::setup::{CONTAINER_TMPFILES, set_value};
 
 const WORKER_SETTINGS: &str = "worker.toml";
 const CONTROLLER_SETTINGS: &str = "container/controller.toml";

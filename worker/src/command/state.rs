@@ -17,7 +17,7 @@ const BUSY_MILLIS: u16 = 50;
 const BUSY_TRIES: usize = 200;
 
 /// Waits for `run` to end its turn.
-pub(super) fn lock_ledger(state_dir: &StateDir) -> Result<LedgerLock, Exit> {
+pub(crate) fn lock_ledger(state_dir: &StateDir) -> Result<LedgerLock, Exit> {
     let mut watch = Watch::new()?;
     for _ in 0..BUSY_TRIES {
         match Ledger::try_lock(&state_dir.dir) {
@@ -31,23 +31,23 @@ pub(super) fn lock_ledger(state_dir: &StateDir) -> Result<LedgerLock, Exit> {
     Err(Exit::from(LedgerError::Busy))
 }
 
-pub(super) fn open_ledger(config: &Config) -> Result<(StateDir, Ledger), Exit> {
+pub(crate) fn open_ledger(config: &Config) -> Result<(StateDir, Ledger), Exit> {
     let home = StateDir::open(config)?;
     let ledger = Ledger::load(&home.dir)?;
     Ok((home, ledger))
 }
 
-pub(super) fn begin_transaction<'a>(state_dir: &'a StateDir, ledger: &'a mut Ledger) -> Result<Transaction<'a>, Exit> {
+pub(crate) fn begin_transaction<'a>(state_dir: &'a StateDir, ledger: &'a mut Ledger) -> Result<Transaction<'a>, Exit> {
     Ok(ledger.begin_transaction(&state_dir.dir, lock_ledger(state_dir)?)?)
 }
 
-pub(super) fn read_roster(config: &Config) -> Result<Option<VerifiedRoster>, Exit> {
+pub(crate) fn read_roster(config: &Config) -> Result<Option<VerifiedRoster>, Exit> {
     let home = StateDir::open(config)?;
     Ok(roster::load_without_repair(&home.dir, &home.load_identity(config)?)?)
 }
 
 /// Runs `edit` under the ledger's lock. A running worker waits meanwhile, so ask any question before.
-pub(super) fn edit_roster(config: &Config, edit: impl FnOnce(RosterEdit<'_>) -> VerbResult) -> VerbResult {
+pub(crate) fn edit_roster(config: &Config, edit: impl FnOnce(RosterEdit<'_>) -> VerbResult) -> VerbResult {
     let (home, mut ledger) = open_ledger(config)?;
     let identity = home.load_identity(config)?;
     let mut message = edit(RosterEdit::begin(&home, &identity, begin_transaction(&home, &mut ledger)?, now())?)?;

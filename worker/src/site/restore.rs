@@ -24,18 +24,17 @@ use zeroize::Zeroizing;
 use self::container::ContainerIds;
 use super::backup::read_last_restore;
 use super::ca::with_identity;
-use super::console::{VerbResult, format_next_steps, parse_argument, print, to_failure};
 use super::doctor::DEFAULT_SOCKET;
-use super::fleet::read_pem;
 use super::review::{remove_approved_controllers, review, revoke_tokens_and_orders};
+use super::services::{PartialControllerSettings, Recovery, Site, is_site_setting, open_settings_dir};
 use super::setup::{create_exchange_dirs, protected_dir, read_protected_root_key, write_protected_root_key};
-use super::site::{PartialControllerSettings, Recovery, Site, is_site_setting, open_settings_dir};
-use super::state::{begin_transaction, open_ledger, read_roster};
-use super::user::{as_state_dir_owner, require_administrator, settings_dir};
 use crate::backup::age;
 use crate::backup::archive::{Backup, FileOwnership, Part, SettingPath};
 use crate::backup::state::{self, LastBackup};
 use crate::bundle_update::parse_root_key;
+use crate::command::console::{VerbResult, format_next_steps, parse_argument, print, read_pem, to_failure};
+use crate::command::state::{begin_transaction, open_ledger, read_roster};
+use crate::command::user::{as_state_dir_owner, require_administrator, settings_dir};
 use crate::config::{Config, Settings};
 use crate::error_chain;
 use crate::files::{OWN_FILES_MAX, has_files, known_file_name};
@@ -51,7 +50,7 @@ const WITHOUT_ROOT_KEY: &str = "The root key is not in the backup, so the CA and
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  lucia-enrollment-worker restore FILE --key recovery.key --root-sha256 HEX\n  \
     lucia-enrollment-worker restore FILE --key recovery.key --root-sha256 HEX \\\n    --check")]
-pub(super) struct RestoreArgs {
+pub(crate) struct RestoreArgs {
     /// The backup.
     file: PathBuf,
     /// The file with the recovery key.
@@ -96,7 +95,7 @@ struct Restoration<'a> {
     container: Option<ContainerIds>,
 }
 
-pub(super) fn run(args: &RestoreArgs, settings_path: &Path) -> VerbResult {
+pub(crate) fn run(args: &RestoreArgs, settings_path: &Path) -> VerbResult {
     let fleet: Digest = parse_argument("--root-sha256", &args.root_sha256.to_ascii_lowercase())?;
     if args.key.to_string_lossy().contains("AGE-SECRET-KEY-") {
         return Err(Exit::usage(

@@ -18,9 +18,9 @@ use tokio::time::{Instant, sleep};
 use super::host::{ROOT_KEY, SiteHost, open_or_create_dir};
 use super::names::set_value;
 use super::root_key::{move_root_key, protect_root_key};
-use crate::cli::site::{CONTROLLER, WORKER};
 use crate::config::Config;
 use crate::program::Program;
+use crate::site::services::{CONTROLLER, WORKER};
 
 const CONTROLLER_TMPFILES: &str = include_str!("../../../../systemd/lucia-controller.tmpfiles");
 const READY_WITHIN: Duration = Duration::from_secs(45);
@@ -60,7 +60,7 @@ impl fmt::Display for SetupStep {
 }
 
 impl SetupStep {
-    pub(super) fn run(&self, host: &SiteHost) -> Result<(), Exit> {
+    pub(crate) fn run(&self, host: &SiteHost) -> Result<(), Exit> {
         match self {
             Self::Write(path, text) => create_world_readable_file(path, text),
             Self::SetNames(path, key, names) => set_names(path, key, names),
@@ -133,7 +133,7 @@ fn set_names(path: &Path, key: &str, names: &[String]) -> Result<(), Exit> {
 }
 
 /// Creates what the controller's package would, for the container's user.
-pub(in crate::cli) fn create_exchange_dirs(config: &Config) -> Result<(), Exit> {
+pub(in crate::site) fn create_exchange_dirs(config: &Config) -> Result<(), Exit> {
     let rule = |line: &str| {
         let rest = line
             .strip_prefix("d /var/lib/lucia/controller")?
