@@ -10,6 +10,7 @@
 
 mod answer;
 mod auth;
+mod caller;
 mod calls;
 mod checks;
 mod documents;

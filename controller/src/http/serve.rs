@@ -17,7 +17,8 @@ use lucia_proto::calls::{Delivery, Endpoint};
 use lucia_proto::owners::owner::OwnerId;
 use tokio::time::{Instant, timeout};
 
-use super::calls::{self, Caller, CheckedCall, Later, Reply};
+use super::caller::Caller;
+use super::calls::{self, CheckedCall, Later, Reply};
 use super::error;
 use super::route::{ListenerKind, Route, RouteTarget};
 use super::state::{AppState, Peer, budget_account};

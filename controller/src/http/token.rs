@@ -10,7 +10,7 @@ use lucia_people::api::calls::MemberAccess;
 use lucia_proto::base::code::Code;
 use lucia_proto::owners::owner_proof::OWNER_PROOF_HEADER;
 
-use super::calls::Caller;
+use super::caller::Caller;
 use super::state::AppState;
 use crate::refusal::Refusal;
 

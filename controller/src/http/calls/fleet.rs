@@ -10,7 +10,8 @@ use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::journal::EventActor;
 
-use super::request::{Caller, CheckedCall, require_removal_allowed, run_audited};
+use super::request::{CheckedCall, require_removal_allowed, run_audited};
+use crate::http::caller::Caller;
 use crate::http::state::{AppState, run_blocking};
 use crate::parts::Enrollment;
 use crate::refusal::Refusal;

@@ -33,7 +33,7 @@ use super::{live, page};
 use crate::parts::Enrollment;
 use crate::refusal::Refusal;
 
-pub(super) use self::request::{Caller, CheckedCall, Later, Reply};
+pub(super) use self::request::{CheckedCall, Later, Reply};
 
 /// Answers a call that was routed.
 ///

@@ -10,7 +10,8 @@ use lucia_proto::orders::OrderHead;
 use lucia_proto::owners::owner::Role;
 use lucia_proto::pki::key::VerificationCode;
 
-use super::request::{Caller, CheckedCall};
+use super::request::CheckedCall;
+use crate::http::caller::Caller;
 use crate::http::state::{AppState, run_blocking};
 use crate::parts::Requester;
 use crate::refusal::Refusal;

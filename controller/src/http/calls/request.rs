@@ -4,7 +4,6 @@ use std::net::IpAddr;
 use std::pin::Pin;
 
 use http::{HeaderMap, Response, StatusCode};
-use lucia_people::api::read_only::ReadScope;
 use lucia_people::api::scripts::ScriptName;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
@@ -19,24 +18,13 @@ use serde::de::DeserializeOwned;
 
 use super::query::QueryParams;
 use crate::http::answer::{HttpAnswer, into_response};
+use crate::http::caller::Caller;
 use crate::http::checks;
 use crate::http::route::RouteTarget;
 use crate::http::state::{AppState, run_blocking};
 use crate::http::wire::body::ResponseBody;
 use crate::parts::{AuditedChange, Parts, Requester};
 use crate::refusal::Refusal;
-
-/// The caller.
-pub(in crate::http) enum Caller {
-    /// Not identified as a member of the roster: a machine, or a person making a public call.
-    Stranger(IpAddr),
-    /// The operator, or a member of the roster.
-    Person(Requester),
-    /// A read-only session of a person in the roster.
-    ReadOnly(Requester, ReadScope),
-    /// A program with an automation token, or the connector. It has no identity, and cannot change the fleet.
-    Token,
-}
 
 /// How a call is answered.
 pub(in crate::http) enum Reply {
