@@ -9,7 +9,7 @@ use std::time::Duration;
 use lucia_proto::base::time::UnixTime;
 
 use super::contract::{Ca, CaError, Trust};
-use super::step::StepError;
+use super::step_error::StepError;
 use crate::error_chain;
 
 /// First pause after a failure, doubled up to [`PAUSE_MAX`].

@@ -13,7 +13,7 @@ use x509_cert::Certificate;
 use x509_cert::der::{DecodePem as _, Encode as _};
 
 use super::server::ServerCsr;
-use super::step::StepError;
+use super::step_error::StepError;
 use crate::files::FileError;
 
 /// A certificate authority that issues certificates for this fleet.

@@ -6,6 +6,7 @@ mod embedded;
 mod issuing;
 mod server;
 mod step;
+mod step_error;
 
 use lucia_durable::PrivateDir;
 use lucia_proto::base::digest::Digest;
@@ -24,7 +25,8 @@ pub use contract::{Ca, CaError, IssuedCertificate, IssuingCert, PemChain, Trust}
 pub(crate) use embedded::generate_key;
 pub use embedded::{CaKeyPair, EmbeddedCa, generate_issuing_ca, generate_orchestrator_ca, generate_root_ca};
 pub use server::{ServerCsr, ServerCsrError};
-pub use step::{KEY_FILE, StepCa, StepError};
+pub use step::{KEY_FILE, StepCa};
+pub use step_error::StepError;
 
 /// Has a CA sign a node's certificate and checks the result.
 ///

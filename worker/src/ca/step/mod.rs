@@ -3,7 +3,6 @@
 //! The fleet's root is step-ca's root, and its TLS certificate must chain to it. Each request uses its own connection
 //! and has a timeout. Responses are untrusted: [`super::issue_node_certificate`] and `verify_server_leaf` check them fully before use.
 
-mod error;
 mod jwk;
 #[cfg(test)]
 mod tests;
@@ -35,11 +34,10 @@ use serde::{Deserialize, Serialize};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-pub use error::StepError;
-
 use super::contract::{Ca, CaError, IssuedCertificate, IssuingCert, PemChain, Trust};
 use super::issuing::verify_server_leaf;
 use super::server::ServerCsr;
+use super::step_error::StepError;
 use crate::config::StepCaConfig;
 use crate::files::{FileError, read_text};
 use crate::remote::block_on_with_timeout;
