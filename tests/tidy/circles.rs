@@ -1,5 +1,6 @@
 //! No two files of a crate depend on each other, even indirectly, so they can be read in order. `mod` and `pub use`
-//! lines are not dependencies, and tests are exempt.
+//! lines are not dependencies, and tests are exempt. A file that imports a re-exported name depends both on the file
+//! that re-exports it and on the one that defines it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,11 +11,14 @@ use super::tree;
 /// The crates whose files are ranked, by their source folders.
 const CRATES: &[&str] = &[
     "agent/src",
+    "agent/contact/src",
+    "agent/provision/src",
     "controller/src",
     "controller/connector/src",
     "controller/ctl/src",
     "worker/src",
     "proto/src",
+    "proto/choria/src",
     "proto/daemon/src",
     "proto/durable/src",
     "proto/people/src",
@@ -133,20 +137,21 @@ fn dependency_graph(sources: &BTreeMap<String, String>) -> BTreeMap<String, BTre
             modules.insert(at, (file.clone(), module));
         }
     }
-    let file_of = |path: &Path| {
-        let mut path = path.clone();
+    let files_on_way_to = |path: &Path| {
+        let (mut path, mut files) = (path.clone(), Vec::new());
         for _ in 0..8 {
-            let (at, module) = (0..=path.len()).rev().find_map(|len| modules.get(&path[..len]).map(|it| (len, it)))?;
-            let next = path.get(at).and_then(|name| module.1.reexports.get(name));
-            match next {
+            let found = (0..=path.len()).rev().find_map(|len| modules.get(&path[..len]).map(|it| (len, it)));
+            let Some((at, (file, module))) = found else { break };
+            files.push(file.clone());
+            match path.get(at).and_then(|name| module.reexports.get(name)) {
                 Some(next) if *next != path => path = [next.as_slice(), &path[at + 1..]].concat(),
-                _ => return Some(module.0.clone()),
+                _ => break,
             }
         }
-        None
+        files
     };
     let named = |(file, module): &(String, Module)| {
-        let files = module.names.iter().filter_map(file_of).filter(|other| other != file).collect();
+        let files = module.names.iter().flat_map(files_on_way_to).filter(|other| other != file).collect();
         (file.clone(), files)
     };
     modules.values().map(named).collect()
@@ -194,4 +199,16 @@ fn deliberate_cycle_is_detected() {
     assert_eq!(made("use crate::b::B;", "fn b() { super::a::a() }"), circle);
     assert_eq!(made("use crate::{B as C};", "use crate::a::{self};"), circle);
     assert_eq!(made("use crate::B;", "#[cfg(test)] mod tests { use crate::a::A; }"), [[""; 0]; 0]);
+}
+
+#[test]
+fn cycle_through_a_reexport_is_detected() {
+    let texts = [
+        ("lib.rs", "mod a; mod b;"),
+        ("a.rs", "use crate::b::Inner;"),
+        ("b/mod.rs", "mod inner; pub use inner::Inner; use crate::a::A;"),
+        ("b/inner.rs", "pub struct Inner;"),
+    ];
+    let graph = dependency_graph(&texts.map(|(file, text)| (file.to_owned(), text.to_owned())).into());
+    assert_eq!(find_cycles(&graph), [["a.rs", "b/mod.rs"]]);
 }
