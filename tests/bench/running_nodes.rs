@@ -5,7 +5,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use hyper::StatusCode;
-use lucia_agent::client::retry::{Backoff, RetryPolicy};
+use lucia_agent::client::retry;
+use lucia_daemon::backoff::Backoff;
 use lucia_tests::sim::{Failure, SimNode};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -78,7 +79,7 @@ async fn run_node(
             backoff.reset();
             backoff.with_jitter(interval)
         } else {
-            backoff.next_delay(RetryPolicy::UNREACHABLE, None)
+            backoff.next_delay(retry::UNREACHABLE, None)
         };
     }
     node

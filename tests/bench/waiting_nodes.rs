@@ -4,7 +4,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use lucia_agent::client::retry::{Backoff, RetryPolicy};
+use lucia_agent::client::retry;
+use lucia_daemon::backoff::Backoff;
 use lucia_proto::base::challenge::Nonce;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::{HEARTBEAT_GAP, HEARTBEAT_INTERVAL, REQUESTS_GAP, REQUESTS_LONG_POLL};
@@ -124,7 +125,7 @@ impl WaitingNodes {
 /// Reports a failure, and waits as the agent would.
 async fn back_off(failure: Failure, backoff: &mut Backoff, events: &Events) {
     let _ = events.send(NodeEvent::Failed(failure));
-    sleep(backoff.next_delay(RetryPolicy::UNREACHABLE, None)).await;
+    sleep(backoff.next_delay(retry::UNREACHABLE, None)).await;
 }
 
 async fn reconnect_if_closed(node: &mut SimNode) -> Result<(), Failure> {

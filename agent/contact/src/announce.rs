@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
 use http::{Request, StatusCode};
+use lucia_daemon::backoff::RetryPolicy;
 use lucia_daemon::clock::now;
 use lucia_daemon::dial::{ConnectError, Dialer};
 use lucia_daemon::failure::{Failure, OrFailed as _};
@@ -32,8 +33,7 @@ use crate::user_data::{Endpoint, parse_ca_certificates, split_address};
 const TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_secs(15);
 const AFTER_FORGOTTEN: Duration = Duration::from_secs(3600);
-const FIRST_RETRY: Duration = Duration::from_secs(5);
-const LONGEST_RETRY: Duration = Duration::from_secs(120);
+const RETRY: RetryPolicy = RetryPolicy::exact(5, 120);
 
 /// What an answer of the endpoint means.
 #[derive(Debug, PartialEq, Eq)]
@@ -87,7 +87,7 @@ fn pause_after(progress: Option<Progress>, failures: u32) -> Duration {
     match progress {
         Some(Progress::Forgotten) => AFTER_FORGOTTEN,
         Some(Progress::Waiting | Progress::Done) => POLL_INTERVAL,
-        None => FIRST_RETRY.saturating_mul(2_u32.saturating_pow(failures)).min(LONGEST_RETRY),
+        None => RETRY.nominal_delay(failures),
     }
 }
 

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use lucia_daemon::backoff::Backoff;
 use lucia_daemon::clock::SystemClock;
 use lucia_daemon::exit::{CONFIG, Exit};
 use lucia_daemon::failure::Failure;
@@ -20,7 +21,7 @@ use super::managed::build_runtime;
 use super::show::{print, print_json};
 use crate::client::clock::ServerClock;
 use crate::client::config::TrustConfig;
-use crate::client::retry::{Backoff, RetryPolicy};
+use crate::client::retry;
 use crate::client::tls::{self, TlsTransport};
 use crate::client::{CallError, Client, hint};
 use crate::host::boot::{self, BootId};
@@ -134,7 +135,7 @@ pub(super) fn run_discover(root: &Root, storage: KeyStorage, json: bool, timeout
                 Ok(found) => return Ok(found),
                 Err(error) => error,
             };
-            let pause = session.backoff.next_delay(RetryPolicy::for_error(&error), error.retry_after());
+            let pause = session.backoff.next_delay(retry::policy_for_error(&error), error.retry_after());
             if clock.since_boot().saturating_add(pause) >= end {
                 return Err(error);
             }

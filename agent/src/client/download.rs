@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use http_body_util::BodyExt as _;
+use lucia_daemon::backoff::Backoff;
 use lucia_daemon::clock::shortened_for_tests;
 use lucia_proto::base::code::AgentAction;
 use lucia_proto::base::digest::Digest;
@@ -14,7 +15,7 @@ use lucia_proto::orders::{OrderFile, OrderId};
 use thiserror::Error;
 use tokio::time::{sleep, timeout};
 
-use super::retry::{Backoff, RetryPolicy};
+use super::retry;
 use super::tls::TlsTransport;
 use super::transport::TransportError;
 use super::{CallError, Client};
@@ -119,7 +120,7 @@ async fn download_with_retries(
             }
             last_error = error_chain(&error);
             tracing::warn!("download: {last_error}; trying again");
-            sleep(backoff.next_delay(RetryPolicy::UNREACHABLE, error.retry_after())).await;
+            sleep(backoff.next_delay(retry::UNREACHABLE, error.retry_after())).await;
         }
         Ok(())
     };

@@ -2,7 +2,7 @@
 //!
 //! Each loop has its own [`Client`] with its own connection and next challenge. An unanswered GET is tried three times;
 //! a POST is never retried blindly. If the challenge is refused, the call is signed once more with the fresh challenge
-//! from the refusal. The caller handles all other retries ([`retry::RetryPolicy`]).
+//! from the refusal. The caller handles all other retries ([`retry`]).
 
 pub mod clock;
 pub mod config;

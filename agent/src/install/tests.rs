@@ -8,6 +8,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use lucia_daemon::backoff::Backoff;
 use lucia_daemon::failure::Failure;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::json as strict;
@@ -22,7 +23,6 @@ use super::stage::{StageError, StageInputs};
 use super::*;
 use crate::client::config::{Config, TrustConfig};
 use crate::client::fake::{FakeController, FakeReply, START, SeenCall, TestClock, with_challenges};
-use crate::client::retry::Backoff;
 use crate::host::scratch::Scratch;
 use crate::host::state::StateFile;
 use crate::host::target::{InstallTarget, TargetError};

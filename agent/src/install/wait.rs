@@ -1,5 +1,6 @@
 //! `wait-install`: waits for approval, then obtains the grant.
 
+use lucia_daemon::backoff::{Backoff, RetryPolicy};
 use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_daemon::random;
 use lucia_durable::crash_point;
@@ -13,7 +14,7 @@ use lucia_proto::node::report::{BareReport, GrantRequest, Purpose};
 use thiserror::Error;
 
 use super::{Installation, fetch_machine_state};
-use crate::client::retry::{Backoff, RetryPolicy};
+use crate::client::retry;
 use crate::client::transport::Transport;
 use crate::client::{CallError, Client, hint};
 use crate::host::boot::BootId;
@@ -21,8 +22,7 @@ use crate::host::state::StateDir;
 use crate::identity::system_marker::is_installed_system;
 
 /// Polling interval while waiting for a person's decision.
-const POLL_POLICY: RetryPolicy =
-    RetryPolicy { base: std::time::Duration::from_secs(5), cap: std::time::Duration::from_secs(5), jitter: false };
+const POLL_POLICY: RetryPolicy = RetryPolicy::exact(5, 5);
 
 const SAVE_FAILED: &str = "cannot save the grant";
 
@@ -81,7 +81,7 @@ pub async fn wait_for_grant<T: Transport>(
             Err(StepError::Final(error)) => return Err(error),
             Err(StepError::Call(error)) => {
                 let line = format!("{}; {}", crate::host::error_chain(&error), hint::for_error(&error));
-                (line, backoff.next_delay(RetryPolicy::for_error(&error), error.retry_after()))
+                (line, backoff.next_delay(retry::policy_for_error(&error), error.retry_after()))
             }
         };
         if line != last_line {

@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::time::Duration;
 
+use lucia_daemon::backoff::{Backoff, RetryPolicy};
 use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_proto::base::code::Code;
 use lucia_proto::base::names::Hostname;
@@ -12,7 +13,7 @@ use tokio::time::timeout;
 
 use super::shared::DaemonState;
 use crate::client::Client;
-use crate::client::retry::{Backoff, RetryPolicy};
+use crate::client::retry;
 use crate::client::transport::Transport;
 use crate::host::state::StateError;
 use crate::host::status::AgentPhase;
@@ -26,7 +27,7 @@ use crate::orders::inbox::OrderInbox;
 /// Interval between checks of a valid certificate.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// Backoff while the worker has not answered an enrollment: 5 s, 10 s, then 20 s.
-const PENDING: RetryPolicy = RetryPolicy { base: Duration::from_secs(5), cap: Duration::from_secs(20), jitter: false };
+const PENDING: RetryPolicy = RetryPolicy::exact(5, 20);
 
 /// Keeps the certificate valid.
 pub struct CertificateLoop<'a, T> {
@@ -42,8 +43,7 @@ pub struct CertificateLoop<'a, T> {
 /// Attempts under one name before switching to the other.
 const TRIES_PER_NAME: u32 = 4;
 /// Backoff while a new name awaits approval: 5 s, doubling up to 5 min.
-const RENAMING: RetryPolicy =
-    RetryPolicy { base: Duration::from_secs(5), cap: Duration::from_secs(300), jitter: false };
+const RENAMING: RetryPolicy = RetryPolicy::exact(5, 300);
 
 /// The exit message when the contents of the disk are uncertain. The next start reads what is really there.
 const DISK_STATE_UNKNOWN: &str = "a write to the state directory failed; the agent is restarting to reload it";
@@ -99,7 +99,7 @@ impl<'a, T: Transport> CertificateLoop<'a, T> {
                 Ok(now) => now,
                 Err(error) => {
                     self.shared.record_call_error("renew", &error);
-                    return Ok(self.backoff.next_delay(RetryPolicy::for_error(&error), error.retry_after()));
+                    return Ok(self.backoff.next_delay(retry::policy_for_error(&error), error.retry_after()));
                 }
             },
         };
@@ -153,7 +153,7 @@ impl<'a, T: Transport> CertificateLoop<'a, T> {
         let renames = self.identity.is_renaming();
         let pace = match call_name {
             "renew" if renames => RENAMING,
-            "renew" => RetryPolicy::RENEWAL,
+            "renew" => retry::RENEWAL,
             _ => PENDING,
         };
         if let Some(bundle) = self.inbox.borrow().bundle() {
@@ -176,7 +176,7 @@ impl<'a, T: Transport> CertificateLoop<'a, T> {
                 tracing::info!("certificate for {} is valid until {until}", self.identity.hostname());
                 if self.client.server_now().is_some_and(|now| renewal_action(until, now) != Renewal::Keep) {
                     // The issuing CA itself expires soon, so no longer-lived certificate is available yet.
-                    return Ok(self.backoff.next_delay(RetryPolicy::RENEWAL, None));
+                    return Ok(self.backoff.next_delay(retry::RENEWAL, None));
                 }
                 self.backoff.reset();
                 Ok(self.backoff.with_jitter(CHECK_INTERVAL))
@@ -189,7 +189,7 @@ impl<'a, T: Transport> CertificateLoop<'a, T> {
                 if !renames || self.shared.approved_name.borrow().is_some() {
                     self.shared.record_call_error(call_name, &error);
                 }
-                let error_pace = RetryPolicy::for_error(&error);
+                let error_pace = retry::policy_for_error(&error);
                 // A renewal has days of slack, so it keeps the reference schedule unless the error calls for a slower
                 // one.
                 let pace = if call_name == "renew" && error_pace.cap < pace.cap { pace } else { error_pace };
@@ -199,7 +199,7 @@ impl<'a, T: Transport> CertificateLoop<'a, T> {
                 self.shared.record_refusal(call_name, crate::host::error_chain(&error), accept_hint(&error));
                 match error {
                     AcceptError::State(error) if error.disk_state_unknown() => Err(error).or_failed(DISK_STATE_UNKNOWN),
-                    _ => Ok(self.backoff.next_delay(RetryPolicy::RENEWAL, None)),
+                    _ => Ok(self.backoff.next_delay(retry::RENEWAL, None)),
                 }
             }
         }

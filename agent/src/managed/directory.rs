@@ -4,13 +4,14 @@
 use std::path::Path;
 use std::time::Duration;
 
+use lucia_daemon::backoff::Backoff;
 use lucia_proto::node::heartbeat::{DirectoryReport, DirectoryState, Message};
 use lucia_proto::pki::key::PrivateKey;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::shared::{DaemonState, DirectoryGate};
-use crate::client::retry::{Backoff, RetryPolicy};
+use crate::client::retry;
 use crate::directory::change::{ChangeContext, ChangeError};
 use crate::directory::files::{self, ConfigContents};
 use crate::directory::ldap::Directory;
@@ -111,7 +112,7 @@ impl<'a, R: Runner, D: Directory> DirectoryLoop<'a, R, D> {
             Ok(opened) => opened,
             Err(error) => {
                 self.record_refusal(crate::host::error_chain(&*error), SETTINGS_HINT, true);
-                return Ok(self.backoff.next_delay(RetryPolicy::RENEWAL, None));
+                return Ok(self.backoff.next_delay(retry::RENEWAL, None));
             }
         };
         if let Some(left) = self.probes_left.checked_sub(1) {
@@ -153,7 +154,7 @@ impl<'a, R: Runner, D: Directory> DirectoryLoop<'a, R, D> {
     ) -> Result<Duration, ChangeError> {
         self.probes_left = 0;
         self.record_refusal(crate::host::error_chain(&error), &error.hint(), report_to_controller);
-        if error.disk_state_unknown() { Err(error) } else { Ok(self.backoff.next_delay(RetryPolicy::RENEWAL, None)) }
+        if error.disk_state_unknown() { Err(error) } else { Ok(self.backoff.next_delay(retry::RENEWAL, None)) }
     }
 
     fn record_refusal(&self, message: String, hint: &str, report_to_controller: bool) {

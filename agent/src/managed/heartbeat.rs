@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use lucia_daemon::backoff::{Backoff, RetryPolicy};
 use lucia_daemon::clock::shortened_for_tests;
 use lucia_daemon::failure::Failure;
 use lucia_daemon::random;
@@ -35,7 +36,7 @@ use super::shared::{AppliedStates, DaemonState};
 use super::updates::attach_updates_that_fit;
 use crate::apt::stall;
 use crate::client::reply::LenientReply;
-use crate::client::retry::{Backoff, RetryPolicy};
+use crate::client::retry;
 use crate::client::transport::Transport;
 use crate::client::{CallError, Client};
 use crate::host::interface::local_interface;
@@ -220,7 +221,7 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
             }
             Err(HeartbeatError::Call(error)) => {
                 self.shared.record_call_error("heartbeat", &error);
-                Ok(self.backoff.next_delay(RetryPolicy::for_error(&error), error.retry_after()))
+                Ok(self.backoff.next_delay(retry::policy_for_error(&error), error.retry_after()))
             }
             Err(HeartbeatError::Disk(error)) => {
                 self.shared.record_refusal("heartbeat", crate::host::error_chain(&*error), STARTS_HINT);

@@ -41,6 +41,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use lucia_daemon::backoff::Backoff;
 use lucia_proto::base::limits::QUERIES_MAX;
 use lucia_proto::pki::key::PrivateKey;
 use tokio::sync::{Mutex, mpsc};
@@ -54,7 +55,6 @@ use self::keys::KeysLoop;
 use self::shared::DaemonState;
 use self::trial::TrialLoop;
 use crate::client::Client;
-use crate::client::retry::Backoff;
 use crate::client::transport::Transport;
 use crate::directory::change::ChangeContext;
 use crate::directory::ldap::Directory;

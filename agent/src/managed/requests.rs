@@ -1,6 +1,7 @@
 //! The requests loop: long-polls the controller, wakes the heartbeat loop and answers asks. Orders never arrive this
 //! way.
 
+use lucia_daemon::backoff::Backoff;
 use lucia_proto::base::limits::{QUERIES_MAX, REQUESTS_GAP};
 use lucia_proto::calls::Endpoint;
 use lucia_proto::node::queries::Query;
@@ -11,7 +12,7 @@ use tokio::time::{sleep, timeout};
 
 use super::shared::DaemonState;
 use crate::client::Client;
-use crate::client::retry::{Backoff, RetryPolicy};
+use crate::client::retry;
 use crate::client::transport::Transport;
 use crate::host::error_chain;
 use crate::orders::record::keep_last;
@@ -53,7 +54,7 @@ pub(super) async fn long_poll_forever(
                         error_chain(&error)
                     );
                 }
-                let pause = backoff.next_delay(RetryPolicy::for_error(&error), error.retry_after());
+                let pause = backoff.next_delay(retry::policy_for_error(&error), error.retry_after());
                 let _ = timeout(pause, shared.contact.subscribe().changed()).await;
             }
         }

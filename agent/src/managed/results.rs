@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::time::Duration;
 
+use lucia_daemon::backoff::Backoff;
 use lucia_daemon::failure::Failure;
 use lucia_proto::base::ids::StartId;
 use lucia_proto::base::json;
@@ -17,7 +18,7 @@ use tokio::time::{sleep, timeout};
 use super::jobs::JOBS_HINT;
 use super::shared::{DaemonState, Outbox};
 use crate::client::Client;
-use crate::client::retry::{Backoff, RetryPolicy};
+use crate::client::retry;
 use crate::client::transport::Transport;
 use crate::host::error_chain;
 use crate::host::root::Root;
@@ -65,14 +66,14 @@ pub(super) async fn upload_until_fatal_error(
             }
             Ok(Err(error)) => {
                 shared.record_call_error("results", &error);
-                let pause = backoff.next_delay(RetryPolicy::for_error(&error), error.retry_after());
+                let pause = backoff.next_delay(retry::policy_for_error(&error), error.retry_after());
                 let _ = timeout(pause, shared.contact.subscribe().changed()).await;
             }
             Err(error) if disk_state_unknown(&error) => return error_chain(&*error),
             Err(error) if matches!(error.downcast_ref(), Some(StateError::Unconfirmed)) => sleep(TRIAL_WAIT).await,
             Err(error) => {
                 shared.record_refusal("results", error_chain(&*error), JOBS_HINT);
-                sleep(backoff.next_delay(RetryPolicy::WAITING, None)).await;
+                sleep(backoff.next_delay(retry::WAITING, None)).await;
             }
         }
         sleep(RESULTS_GAP).await;

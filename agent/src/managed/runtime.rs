@@ -4,13 +4,13 @@
 
 use std::time::Duration;
 
+use lucia_daemon::backoff::{Backoff, RetryPolicy};
 use lucia_daemon::clock::shortened_for_tests;
 use lucia_proto::node::heartbeat::{Runtime, RuntimeState};
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
 use crate::apt::machine::DpkgStamp;
-use crate::client::retry::{Backoff, RetryPolicy};
 use crate::host::root::Root;
 use crate::runtime::nvidia::{self, GpuUsage};
 use crate::runtime::{RuntimeSetup, check_runtime};

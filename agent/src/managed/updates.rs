@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use lucia_daemon::backoff::{Backoff, RetryPolicy};
 use lucia_proto::base::json;
 use lucia_proto::base::limits::REPORT_MAX;
 use lucia_proto::base::time::UnixTime;
@@ -11,7 +12,6 @@ use tokio::time::{sleep, timeout};
 
 use crate::apt::check::{UNCHECKED, UpdateFindings};
 use crate::apt::machine::{DpkgStamp, is_reboot_required, require_apt};
-use crate::client::retry::{Backoff, RetryPolicy};
 use crate::host::error_chain;
 use crate::host::root::Root;
 use crate::queries::updates::SharedUpdates;

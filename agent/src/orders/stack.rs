@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use lucia_daemon::backoff::Backoff;
 use lucia_daemon::clock::shortened_for_tests;
 use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_daemon::random;
@@ -23,7 +24,6 @@ use super::job::download::connect;
 use super::job::process::{JobProcess, RunAsJob};
 use super::job::signers::{require_authorized, wait_for_recent_heartbeat};
 use super::record::{LoadedRecord, OrderRecord, issue_time, verified_body};
-use crate::client::retry::Backoff;
 use crate::host::error_chain;
 use crate::host::root::Root;
 use crate::host::state::StateDir;

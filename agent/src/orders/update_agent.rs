@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use lucia_daemon::backoff::Backoff;
 use lucia_daemon::clock::SystemClock;
 use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_daemon::random;
@@ -20,7 +21,6 @@ use super::job::process::{JobProcess, RunAsJob};
 use super::job::signers::{require_authorized, wait_for_recent_heartbeat};
 use super::record::issue_time;
 use crate::client::download::DownloadError;
-use crate::client::retry::Backoff;
 use crate::host::error_chain;
 use crate::host::root::{RELEASES_HOME, Root};
 use crate::host::state::StateDir;

@@ -4,6 +4,7 @@
 
 #![warn(missing_docs)]
 
+pub mod backoff;
 pub mod clock;
 pub mod dial;
 pub mod exit;

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use lucia_agent::client::retry::{Backoff, RetryPolicy};
+use lucia_agent::client::retry;
 use lucia_agent::host::status::AgentPhase;
+use lucia_daemon::backoff::Backoff;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::calls::Endpoint;
 use lucia_proto::node::phase::MachinePhase;
@@ -182,7 +183,7 @@ fn two_thousand_nodes_return_spread_out() {
         // The controller goes down at 0. Each node next calls within thirty seconds, and retries until it is back.
         let mut at = Duration::from_millis(node * 30_000 / NODES);
         while at < away {
-            at += backoff.next_delay(RetryPolicy::UNREACHABLE, None);
+            at += backoff.next_delay(retry::UNREACHABLE, None);
         }
         *seconds.entry((at - away).as_secs()).or_default() += 1;
     }

@@ -16,7 +16,7 @@ use std::time::Duration;
 use lucia_agent::client::Client;
 use lucia_agent::client::clock::ServerClock;
 use lucia_agent::client::config::TrustConfig;
-use lucia_agent::client::retry::{Backoff, RetryPolicy};
+use lucia_agent::client::retry;
 use lucia_agent::host::boot::{BootId, boot_id};
 use lucia_agent::host::error_chain;
 use lucia_agent::host::root::{AGENT_BINARY, Root};
@@ -35,6 +35,7 @@ use lucia_agent::managed::shared::DaemonState;
 use lucia_agent::managed::{self, Daemon};
 use lucia_agent::startup::{self, StartFacts};
 use lucia_agent::usage::Sampler;
+use lucia_daemon::backoff::Backoff;
 use lucia_daemon::notify::Notifier;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::time::Clock;
@@ -278,7 +279,7 @@ impl Machine {
                     assert_eq!(found.node_id, session.key.public().fingerprint().node_id());
                     return Ok(());
                 }
-                Err(error) => sleep(backoff.next_delay(RetryPolicy::for_error(&error), error.retry_after())).await,
+                Err(error) => sleep(backoff.next_delay(retry::policy_for_error(&error), error.retry_after())).await,
             }
         }
     }

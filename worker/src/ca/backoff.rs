@@ -6,16 +6,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use lucia_daemon::backoff::RetryPolicy;
 use lucia_proto::base::time::UnixTime;
 
 use super::contract::{Ca, CaError, Trust};
 use super::step_error::StepError;
 use crate::error_chain;
 
-/// First pause after a failure, doubled up to [`PAUSE_MAX`].
-const PAUSE: Duration = Duration::from_secs(30);
-/// A recovered CA is noticed within this time.
-const PAUSE_MAX: Duration = Duration::from_secs(15 * 60);
+/// A recovered CA is noticed within the cap.
+const RETRY: RetryPolicy = RetryPolicy::exact(30, 15 * 60);
 /// Requests per turn. Each may take 8 s, and a turn must end well within the 45 s of the worker's status.
 const REQUESTS_PER_CYCLE: u8 = 3;
 /// Maximum refused nodes remembered; beyond that, one is forgotten and retried sooner.
@@ -41,7 +40,7 @@ impl CaBackoff {
     /// Starts a turn: resets the request quota and forgets long-expired pauses.
     pub fn start_cycle(&mut self, now: UnixTime) {
         self.requests = 0;
-        self.by_subject.retain(|_, pause| now.since(pause.until) <= PAUSE_MAX);
+        self.by_subject.retain(|_, pause| now.since(pause.until) <= RETRY.cap);
     }
 
     /// Returns the current problem with the CA as a whole, if any.
@@ -105,7 +104,7 @@ impl CaBackoff {
 }
 
 fn next_pause(previous: Option<&Pause>, error: &CaError, now: UnixTime) -> Pause {
-    let length = previous.map_or(PAUSE, |pause| (pause.length * 2).min(PAUSE_MAX));
+    let length = RETRY.delay_after(previous.map(|pause| pause.length));
     Pause { until: now.plus(length), length, reason: error_chain(error) }
 }
 

@@ -7,6 +7,7 @@
 
 use std::time::Duration;
 
+use lucia_daemon::backoff::RetryPolicy;
 use lucia_daemon::random;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
@@ -22,10 +23,8 @@ use super::error::DirectoryError;
 use super::password::{self, PasswordHash};
 use crate::error_chain;
 
-/// First pause after a failure; doubled up to [`PAUSE_MAX`].
-const PAUSE: Duration = Duration::from_secs(5);
-/// A recovered directory is noticed within this time.
-const PAUSE_MAX: Duration = Duration::from_secs(60);
+/// A recovered directory is noticed within the cap.
+const RETRY: RetryPolicy = RetryPolicy::exact(5, 60);
 /// Interval between reader scans when nothing happened.
 const SWEEP_EVERY: Duration = Duration::from_secs(600);
 /// Readers fetched per query.
@@ -259,7 +258,7 @@ impl Readers {
         loop {
             let batch: Vec<DesiredReader> = wanted.by_ref().take(self.batch_size).collect();
             if batch.is_empty() {
-                let next = if scan.has_failed { PAUSE_MAX } else { SWEEP_EVERY };
+                let next = if scan.has_failed { RETRY.cap } else { SWEEP_EVERY };
                 self.last_scan = Some(ScanResult { at: now, barred: scan.barred, next });
                 return Ok(changed);
             }
@@ -335,7 +334,7 @@ impl Readers {
         operation: impl FnOnce(&dyn Directory) -> Result<T, DirectoryError>,
     ) -> Result<T, DirectoryError> {
         self.check_backoff(now)?;
-        let pause = self.outage.as_ref().map_or(PAUSE, |outage| (outage.pause * 2).min(PAUSE_MAX));
+        let pause = RETRY.delay_after(self.outage.as_ref().map(|outage| outage.pause));
         let Self { directory, budget, .. } = self;
         let answer = budget.run_and_charge(|| operation(directory.as_ref()));
         self.outage =

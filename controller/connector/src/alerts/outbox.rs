@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::tracker::problem_key;
 use crate::peer::PeerError;
-use crate::peer::outage::{RETRY_FIRST, RETRY_MAX};
+use crate::peer::outage::RETRY;
 
 const PER_HOUR_MAX: usize = 30;
 const HOUR: Duration = Duration::from_secs(3600);
@@ -147,7 +147,7 @@ impl Outbox {
         self.remove_superseded_alerts();
         for refused in &mut self.refused {
             // A clock that was set back must not delay the retry.
-            refused.retry_at.take_if(|at| *at <= now || at.since(now) > RETRY_MAX);
+            refused.retry_at.take_if(|at| *at <= now || at.since(now) > RETRY.cap);
         }
         let retry = self.refused.iter().find(|refused| refused.retry_at.is_none());
         let fresh = self.queue.iter().find(|message| !self.is_refused(message.id));
@@ -195,9 +195,9 @@ impl Outbox {
             self.refused.push_front(Refused { id: message.id, is_overtaken: false, retry_at: None });
         }
         // The pause is the message's age, so it doubles each time. The others wait briefly, which bounds the retries.
-        let age = now.since(message.notification.timestamp).clamp(RETRY_FIRST, RETRY_MAX);
+        let age = now.since(message.notification.timestamp).clamp(RETRY.base, RETRY.cap);
         for refused in &mut self.refused {
-            let pause = if refused.id == message.id { age } else { RETRY_FIRST };
+            let pause = if refused.id == message.id { age } else { RETRY.base };
             refused.retry_at = refused.retry_at.max(Some(now.plus(pause)));
         }
         let since = self.failure.take().map_or(now, |(since, _)| since.min(now));

@@ -2,14 +2,12 @@
 
 use std::time::Duration;
 
+use lucia_daemon::backoff::{RETRY_AFTER_MAX, RetryPolicy};
 use lucia_proto::base::text::escape;
 
 use super::error::PeerError;
 
-pub(crate) const RETRY_FIRST: Duration = Duration::from_secs(5);
-pub(crate) const RETRY_MAX: Duration = Duration::from_secs(600);
-/// A peer cannot make us wait for longer.
-const RETRY_AFTER_MAX: Duration = Duration::from_secs(3600);
+pub(crate) const RETRY: RetryPolicy = RetryPolicy::exact(5, 600);
 
 #[derive(Debug)]
 pub(crate) struct Outage {
@@ -37,7 +35,7 @@ impl Outage {
         if !std::mem::replace(&mut self.is_failing, true) {
             tracing::warn!("{} is failing: {}", self.name, escape(&error.message));
         }
-        let pause = RETRY_FIRST.saturating_mul(2_u32.saturating_pow(self.failures)).min(RETRY_MAX);
+        let pause = RETRY.nominal_delay(self.failures);
         self.failures = self.failures.saturating_add(1);
         Some(pause.max(error.retry_after.min(RETRY_AFTER_MAX)))
     }
