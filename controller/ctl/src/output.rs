@@ -3,7 +3,7 @@
 pub(crate) mod event_table;
 pub(crate) mod names;
 pub(crate) mod spinner;
-pub(crate) mod table;
+pub(crate) mod terminal;
 pub(crate) mod text;
 
 use std::collections::BTreeMap;
@@ -12,12 +12,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use lucia_daemon::clock::now;
+use lucia_people::text::table::Screen;
 use lucia_proto::base::json;
 use nix::sys::termios::{FlushArg, tcflush};
 use serde::Serialize;
 
 use crate::call_error::malformed_response;
-use crate::output::table::Screen;
 use crate::output::text::wrapped;
 use crate::problem::{FAILED, Failure, NOT_CONFIRMED, NOT_RUN, USAGE, problems};
 
@@ -49,7 +49,7 @@ pub(crate) struct Output {
 
 impl Output {
     pub(crate) fn new(json: bool, wide: bool) -> Self {
-        let screen = Screen::for_stdout();
+        let screen = terminal::stdout_screen();
         Self { json, wide, verbose: false, screen: Screen { width: screen.width.filter(|_| !wide), ..screen } }
     }
 
@@ -113,7 +113,7 @@ pub(crate) fn confirm(sentence: &str, assume_yes: bool) -> Result<(), TerminalEr
     if assume_yes {
         return Ok(());
     }
-    let question = format!("{}\nType yes to continue: ", wrapped(sentence, table::stderr_width()));
+    let question = format!("{}\nType yes to continue: ", wrapped(sentence, terminal::stderr_width()));
     let mut line = prompt(question.trim_start_matches('\n'), false)?.ok_or(TerminalError::NobodyToAsk)?;
     if ["y", "Y", "Yes", "YES"].contains(&line.trim()) {
         line = prompt("That needs the whole word, in lowercase. Type yes to continue: ", false)?.unwrap_or_default();
@@ -124,7 +124,7 @@ pub(crate) fn confirm(sentence: &str, assume_yes: bool) -> Result<(), TerminalEr
 /// Prints a note on standard error.
 pub(crate) fn print_note(text: &str) {
     spinner::restart_delay();
-    let _ = writeln!(io::stderr(), "{}", wrapped(text, table::stderr_width()));
+    let _ = writeln!(io::stderr(), "{}", wrapped(text, terminal::stderr_width()));
 }
 
 /// Writes lines on standard error before a prompt. A write error is fatal, since the user cannot confirm what was not

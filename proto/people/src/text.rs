@@ -3,5 +3,6 @@
 pub mod display;
 pub mod job_text;
 pub mod name_order;
+pub mod table;
 pub mod update_text;
 pub mod usage_text;

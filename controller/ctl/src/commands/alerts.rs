@@ -11,11 +11,12 @@ use lucia_people::api::alerts::{
 use lucia_people::api::calls::PeopleCall;
 use lucia_people::api::records::{NodeRecord, RecordState};
 use lucia_people::text::display::actor_display_name;
+use lucia_people::text::table::{PrintedRow, Screen, Tone, plain_cell, plain_cell_or, render_table_or_message};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::text::{escape, format_duration, parse_duration};
 
 use crate::output::print_note;
-use crate::output::table::{PrintedRow, Screen, Tone, plain_cell, plain_cell_or, render_table_or_message};
+use crate::output::terminal::format_time;
 use crate::output::text::{format_time_left, wrapped};
 use crate::problem::{FAILED, Failure, NOT_FOUND, UNAVAILABLE, problems};
 use crate::select::{NodeChoice, single_list};
@@ -196,7 +197,7 @@ fn format_overview(view: &AlertsView, report: &ConnectorReport, screen: Screen) 
         let tone = if delivery.state == DeliveryState::Delivered { Tone::Good } else { Tone::Bad };
         let state = (delivery.state.to_string(), tone);
         vec![
-            plain_cell(screen.format_time(delivery.at)),
+            plain_cell(format_time(screen, delivery.at)),
             plain_cell(&delivery.receiver),
             state,
             plain_cell(&delivery.title),

@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use lucia_people::api::announcements::{AnnouncementApproval, AnnouncementView};
 use lucia_people::api::calls::PeopleCall;
 use lucia_people::api::host_api::OnboardingView;
+use lucia_people::text::table::{Screen, Tone, colorize};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::text::escape;
@@ -13,7 +14,7 @@ use lucia_proto::pki::key::Fingerprint;
 use crate::client::Client;
 use crate::orders::fingerprint;
 use crate::output::print_note;
-use crate::output::table::{Screen, Tone, colorize};
+use crate::output::terminal::format_time;
 use crate::output::text::{abbreviated_list, push_field, push_fingerprint};
 use crate::problem::Failure;
 
@@ -65,7 +66,7 @@ pub(super) fn format_announcement(machine: &AnnouncementView, screen: Screen) ->
     push_field(&mut out, "name", &escape(machine.name.as_str()));
     push_fingerprint(&mut out, "CA SHA-256", &machine.ca.fingerprint());
     push_field(&mut out, "address", &format!("{}, API at {}", machine.source, escape(machine.api_address.as_str())));
-    push_field(&mut out, "announced", &screen.format_time(machine.announced_at));
+    push_field(&mut out, "announced", &format_time(screen, machine.announced_at));
     if let Some(by) = &machine.trusted_by {
         push_field(&mut out, "trusted by", &escape(&lucia_people::text::display::actor_display_name(by.as_str())));
     }

@@ -15,6 +15,7 @@ use lucia_daemon::clock::now;
 use lucia_people::api::audit::{AuditActor, AuditEntry, AuditError, AuditVia, NewerLine};
 use lucia_people::api::calls::PeopleCall;
 use lucia_people::text::display;
+use lucia_people::text::table::{PrintedRow, Screen, Tone, plain_cell, plain_cell_or};
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::{AUDIT_LINE_MAX, AUDIT_PER_ANSWER_MAX};
@@ -30,7 +31,7 @@ use crate::files::{self, DirectoryLock, FileError};
 use crate::input;
 use crate::output::event_table::EventTable;
 use crate::output::names::DisplayNames;
-use crate::output::table::{PrintedRow, Screen, Tone, plain_cell, plain_cell_or};
+use crate::output::terminal::format_time;
 use crate::output::{Output, print_note, write_stdout};
 use crate::problem::{FAILED, Failure, problems};
 use crate::retry::ProgressLine;
@@ -375,7 +376,7 @@ fn save_anchor(me: &OwnerIdentity, chain: &AuditChain, replaced: Option<AuditCha
 fn audit_row(entry: &AuditEntry, names: &DisplayNames, screen: Screen) -> PrintedRow {
     vec![
         plain_cell(entry.sequence),
-        plain_cell(screen.format_time(entry.at)),
+        plain_cell(format_time(screen, entry.at)),
         plain_cell(entry.action.describe()),
         plain_cell(describe_actor(entry, names)),
         plain_cell_or(entry.node.as_ref().map(|id| names.display_name(id)), ""),

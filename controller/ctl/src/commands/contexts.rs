@@ -3,6 +3,7 @@
 use clap::{Args, Subcommand};
 use lucia_people::api::calls::PeopleCall;
 use lucia_people::api::host_api::StatusView;
+use lucia_people::text::table::{Screen, plain_cell, plain_cell_or, render_table_or_message};
 use lucia_proto::base::code::Code;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::owners::owner::{self, OwnerId, OwnerName, PageOrigin, Role};
@@ -13,7 +14,6 @@ use super::owners::role_name;
 use crate::context::{self, Config, ContextError, ContextName, Contexts, OwnerContext};
 use crate::files;
 use crate::output::print_note;
-use crate::output::table::{Screen, plain_cell, plain_cell_or, render_table_or_message};
 use crate::output::text::{push_field, push_fingerprint, push_optional_field};
 use crate::problem::Failure;
 use crate::roster::{self};

@@ -3,11 +3,12 @@
 use clap::Args;
 use lucia_people::api::host_api::{EventLine, EventsView};
 use lucia_people::text::display;
+use lucia_people::text::table::{PrintedRow, Screen, plain_cell, plain_cell_or};
 
 use super::nodes::format_instance;
 use crate::output::event_table::EventTable;
 use crate::output::names::DisplayNames;
-use crate::output::table::{PrintedRow, Screen, plain_cell, plain_cell_or};
+use crate::output::terminal::format_time;
 use crate::problem::Failure;
 use crate::session::Session;
 
@@ -50,7 +51,7 @@ pub(super) async fn list_events(session: &Session, args: Events) -> Result<(), F
 fn event_row(line: &EventLine, names: &DisplayNames, screen: Screen) -> PrintedRow {
     vec![
         plain_cell(line.sequence),
-        plain_cell(screen.format_time(line.at)),
+        plain_cell(format_time(screen, line.at)),
         plain_cell(display::describe_event(line.kind.as_str())),
         plain_cell(display::actor_display_name(line.actor.as_str())),
         plain_cell_or(line.node_id.as_ref().map(|id| names.display_name(id)), ""),

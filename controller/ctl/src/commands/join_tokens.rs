@@ -15,6 +15,7 @@ use lucia_people::api::announcements::PlainTokenView;
 use lucia_people::api::join_tokens::{RefusedJoin, Unprovisioned, sort_for_display};
 use lucia_people::api::labels::LabelSelector;
 use lucia_people::text::display::join_command;
+use lucia_people::text::table::{Tone, plain_cell, plain_cell_or, render_table_or_message};
 use lucia_proto::base::limits::{JOIN_TOKEN_LIFETIME_MAX, JOIN_TOKEN_USES_MAX, JOIN_TOKENS_MAX};
 use lucia_proto::base::names::{JoinTokenName, NamePattern};
 use lucia_proto::base::text::parse_duration;
@@ -35,7 +36,7 @@ use crate::keys::owner_key::OwnerKeyError;
 use crate::orders::{order, sign};
 use crate::output::names::DisplayNames;
 use crate::output::print_note;
-use crate::output::table::{Tone, plain_cell, plain_cell_or, render_table_or_message};
+use crate::output::terminal::format_time;
 use crate::output::text::{abbreviated_list, format_time_left};
 use crate::problem::{FAILED, Failure, NOT_FOUND, UNAVAILABLE, problems};
 use crate::roster;
@@ -350,11 +351,11 @@ async fn list_tokens(session: &Session) -> Result<(), Failure> {
         text.extend(
             list.refusals
                 .iter()
-                .map(|refused| format!("{}  {}\n", out.screen.format_time(refused.at), refused.describe())),
+                .map(|refused| format!("{}  {}\n", format_time(out.screen, refused.at), refused.describe())),
         );
         let waiting: Vec<_> = list.unprovisioned.iter().filter(|machine| !machine.is_among(&list.refusals)).collect();
         text.push_str(if waiting.is_empty() { "" } else { "\nProvisioning:\n" });
-        text.extend(waiting.iter().map(|it| format!("{}  {}\n", out.screen.format_time(it.at), it.describe())));
+        text.extend(waiting.iter().map(|it| format!("{}  {}\n", format_time(out.screen, it.at), it.describe())));
         text
     })
 }

@@ -3,6 +3,7 @@
 use lucia_people::api::agents::{AgentLine, Obstacle};
 use lucia_people::api::calls::PeopleCall;
 use lucia_people::api::labels::Labels;
+use lucia_people::text::table::{Screen, Tone, colorize, plain_cell, render_table};
 use serde::Serialize;
 use std::time::Duration;
 
@@ -30,7 +31,7 @@ use crate::orders::order;
 use crate::orders::sign;
 use crate::orders::verified_names::{ResolvedNode, fetch_verified_names, find_listed_node};
 use crate::output::spinner;
-use crate::output::table::{Screen, Tone, colorize, plain_cell, render_table};
+use crate::output::terminal::format_time;
 use crate::output::text::{format_time_left, push_field, push_fingerprint, push_optional_field};
 use crate::output::{Output, confirm, print_note, write_stdout};
 use crate::problem::{FAILED, Failure, NOT_FOUND, problems};
@@ -536,7 +537,7 @@ fn sample_row(sample: &Sample, show_gpu: bool, screen: Screen) -> Vec<(String, T
     let free = |(available, total)| format!("{} of {}", format_bytes(available), format_bytes(total));
     let storage = sample.storage_available_bytes.zip(sample.storage_total_bytes).map_or_else(|| "-".to_owned(), free);
     let mut cells = vec![
-        screen.format_time(sample.at),
+        format_time(screen, sample.at),
         number(sample.load_average, ""),
         number(sample.cpu_percent, " %"),
         number(sample.cpu_temperature_celsius, " °C"),

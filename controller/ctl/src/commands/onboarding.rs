@@ -1,6 +1,7 @@
 //! Machines that are not nodes yet, and the discovery window.
 
 use lucia_people::api::calls::PeopleCall;
+use lucia_people::text::table::{Screen, Tone, colorize};
 use std::fmt::Write as _;
 
 use clap::Args;
@@ -15,7 +16,6 @@ use lucia_proto::node::phase::MachinePhase;
 
 use super::announcements::format_announcement;
 use crate::output::Output;
-use crate::output::table::{Screen, Tone, colorize};
 use crate::output::text::{format_time_left, push_field, push_fingerprint};
 use crate::problem::Failure;
 use crate::select::find::machine_by_code;

@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 
 use clap::Args;
+use lucia_people::text::table::{Screen, Tone, plain_cell, plain_cell_or, render_table};
 use lucia_proto::orders::OrderKind;
 use lucia_proto::owners::owner::{KeyUse, OwnerName, Role};
 use lucia_proto::owners::policy::Rule;
@@ -10,7 +11,6 @@ use lucia_proto::owners::roster::Roster;
 use lucia_proto::pki::key::NodePublicKey;
 
 use crate::output::print_note;
-use crate::output::table::{Screen, Tone, plain_cell, plain_cell_or, render_table};
 use crate::problem::Failure;
 use crate::roster;
 use crate::session::Session;

@@ -10,6 +10,7 @@ use clap::Subcommand;
 use lucia_daemon::clock::now;
 use lucia_people::api::calls::PeopleCall;
 use lucia_people::api::sign_in::{PasskeyForm, PasskeyView, PasskeysView};
+use lucia_people::text::table::{Screen, plain_cell, render_table_or_message};
 use lucia_proto::base::json;
 use lucia_proto::base::limits::{HOST_BODY_MAX, JSON_DEPTH_MAX};
 use lucia_proto::base::text::{error_chain, escape};
@@ -23,7 +24,7 @@ use super::owners::owner_cell;
 use crate::apply::submit_application;
 use crate::client::OwnerIdentity;
 use crate::input::{self, InputError};
-use crate::output::table::{Screen, plain_cell, render_table_or_message};
+use crate::output::terminal::format_time;
 use crate::output::{confirm, print_note};
 use crate::problem::Failure;
 use crate::roster::{self, RosterProblem};
@@ -178,7 +179,7 @@ fn passkey_table(view: &PasskeysView, screen: Screen) -> String {
             plain_cell(&key.code),
             owner_cell(key.owner.as_ref()),
             plain_cell(escape(key.label.as_str())),
-            plain_cell(screen.format_time(key.added_at)),
+            plain_cell(format_time(screen, key.added_at)),
         ]
     };
     let empty = "No passkeys. Create one on the page, then run: luciactl account passkey approve CODE";

@@ -6,13 +6,14 @@ use clap::Subcommand;
 use lucia_people::api::calls::PeopleCall;
 use lucia_people::api::scripts::{ScriptForm, ScriptName, ScriptView, ScriptsView};
 use lucia_people::text::display;
+use lucia_people::text::table::{Screen, plain_cell, render_table_or_message};
 use lucia_proto::base::limits::SCRIPT_MAX;
 use lucia_proto::base::text::{escape, format_bytes};
 use lucia_proto::orders::{BadScript, Interpreter, MisleadingText, Script, quote_lines};
 
 use crate::input;
 use crate::orders::confirmed::Confirmations;
-use crate::output::table::{Screen, plain_cell, render_table_or_message};
+use crate::output::terminal::format_time;
 use crate::output::write_stdout;
 use crate::problem::{Failure, USAGE, problems};
 use crate::session::Session;
@@ -114,7 +115,7 @@ fn script_table(view: &ScriptsView, screen: Screen) -> String {
             plain_cell(&line.name),
             plain_cell(line.interpreter),
             plain_cell(format_bytes(line.bytes)),
-            plain_cell(screen.format_time(line.saved_at)),
+            plain_cell(format_time(screen, line.saved_at)),
             plain_cell(by),
             plain_cell(line.sha256),
         ]

@@ -3,6 +3,7 @@
 use clap::Args;
 use lucia_daemon::clock::now;
 use lucia_people::api::host_api::NodeLine;
+use lucia_people::text::table::{PrintedRow, Screen, Tone, plain_cell, plain_cell_or, render_table_or_message};
 use lucia_people::text::update_text::describe_unlisted_count;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::{BadUnitName, Hostname, UnitName};
@@ -15,7 +16,6 @@ use crate::call_error::CallError;
 use crate::client::Client;
 use crate::orders::follow::NOT_DONE;
 use crate::output::print_note;
-use crate::output::table::{PrintedRow, Screen, Tone, plain_cell, plain_cell_or, render_table_or_message};
 use crate::output::text::abbreviated_list;
 use crate::problem::{Failure, USAGE, problems};
 use crate::retry::ProgressLine;

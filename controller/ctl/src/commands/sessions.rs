@@ -4,6 +4,7 @@ use clap::{Args, Subcommand};
 use lucia_people::api::calls::PeopleCall;
 use lucia_people::api::read_only::{ReadOnlyView, ReadScope};
 use lucia_people::api::sign_in::{SessionView, SessionsView};
+use lucia_people::text::table::{Screen, plain_cell, render_table_or_message};
 use lucia_proto::base::text::format_duration;
 use lucia_proto::pki::key::VerificationCode;
 
@@ -13,7 +14,6 @@ use crate::context::{self, Context};
 use crate::keys::passphrase::PassphraseSource;
 use crate::keys::session_file::{ReadOnlyState, SessionFile};
 use crate::keys::signer::OwnerSigner;
-use crate::output::table::{Screen, plain_cell, render_table_or_message};
 use crate::output::{confirm, print_note};
 use crate::problem::{Failure, problems};
 use crate::select::prefix::IdPrefix;

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use lucia_people::api::host_api::{NodeView, Sample};
+use lucia_people::text::table::Screen;
 use lucia_proto::base::limits::SAMPLES_AGE_MAX;
 use lucia_proto::base::time::UnixTime;
 
-use crate::output::table::Screen;
 use crate::output::text::push_field;
 
 /// From lowest to highest.

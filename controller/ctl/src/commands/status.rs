@@ -6,10 +6,11 @@ use lucia_people::api::failover::{ControllerRole, FailoverView};
 use lucia_people::api::host_api::StatusView;
 use lucia_people::api::maintenance::MaintenanceView;
 use lucia_people::text::display;
+use lucia_people::text::table::Screen;
 use lucia_proto::base::text::{escape, format_bytes, pluralize};
 
 use crate::output::Output;
-use crate::output::table::Screen;
+use crate::output::terminal::format_time;
 use crate::output::text::push_field;
 use crate::problem::Failure;
 use crate::session::Session;
@@ -30,9 +31,9 @@ pub(super) async fn show_status(session: &Session, _: Status) -> Result<(), Fail
 fn format_status(view: &StatusView, Output { wide, screen, .. }: Output) -> String {
     let mut out = String::new();
     push_field(&mut out, "version", &escape(&view.version));
-    push_field(&mut out, "started", &screen.format_time(view.started_at));
+    push_field(&mut out, "started", &format_time(screen, view.started_at));
     match view.certificate_expires_at {
-        Some(until) => push_field(&mut out, "certificate", &format!("expires {}", screen.format_time(until))),
+        Some(until) => push_field(&mut out, "certificate", &format!("expires {}", format_time(screen, until))),
         None => push_field(&mut out, "certificate", "none yet: check that the enrollment worker is running"),
     }
     let not_ready = "not ready; on its host, run: lucia-enrollment-worker status";
@@ -65,9 +66,9 @@ fn format_status(view: &StatusView, Output { wide, screen, .. }: Output) -> Stri
 }
 
 fn push_maintenance(out: &mut String, view: &MaintenanceView, screen: Screen) {
-    push_field(out, "issuing CA", &format!("expiry: {}", screen.format_time(view.status.ca_expires_at)));
+    push_field(out, "issuing CA", &format!("expiry: {}", format_time(screen, view.status.ca_expires_at)));
     let backup = match view.status.backup.as_ref().map(|backup| backup.succeeded_at) {
-        Some(Some(at)) => format!("last success: {}", screen.format_time(at)),
+        Some(Some(at)) => format!("last success: {}", format_time(screen, at)),
         Some(None) => "none yet".to_owned(),
         None => "not set up; on the site's host, run: lucia-enrollment-worker backup setup --to DIR".to_owned(),
     };
@@ -84,7 +85,7 @@ fn push_failover(out: &mut String, view: &FailoverView, screen: Screen) {
             ControllerRole::Standby => "standby".to_owned(),
             ControllerRole::Uncertified => "no certificate; see lucia-enrollment-worker controller list".to_owned(),
             ControllerRole::Blocked => "blocked".to_owned(),
-            ControllerRole::Offline => format!("offline, last seen {}", screen.format_time(controller.seen_at)),
+            ControllerRole::Offline => format!("offline, last seen {}", format_time(screen, controller.seen_at)),
         };
         let label = if at == 0 { "controllers" } else { "" };
         push_field(out, label, &format!("{} ({}): {role}", controller.name, escape(&controller.version)));
@@ -97,7 +98,7 @@ fn push_failover(out: &mut String, view: &FailoverView, screen: Screen) {
     };
     push_field(out, "database", replication);
     if let Some(lost) = view.lost_changes {
-        let (count, at) = (pluralize(lost.count, "change"), screen.format_time(lost.noticed_at));
+        let (count, at) = (pluralize(lost.count, "change"), format_time(screen, lost.noticed_at));
         push_field(
             out,
             "",

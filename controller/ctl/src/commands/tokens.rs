@@ -5,11 +5,12 @@ use lucia_people::api::calls::PeopleCall;
 use lucia_people::api::token::{
     CreatedToken, Days, TokenForm, TokenName, TokenScope, TokenScopes, TokenView, TokensView,
 };
+use lucia_people::text::table::{Screen, plain_cell, plain_cell_or, render_table_or_message};
 use lucia_proto::base::text::escape;
 
 use super::owners::owner_cell;
 use crate::output::print_note;
-use crate::output::table::{Screen, plain_cell, plain_cell_or, render_table_or_message};
+use crate::output::terminal::format_time;
 use crate::problem::{FAILED, Failure, NOT_FOUND, USAGE, problems};
 use crate::session::Session;
 
@@ -102,14 +103,14 @@ fn token_table(view: &TokensView, screen: Screen) -> String {
     let row = |token: &TokenView| {
         let (owner, used) = (
             owner_cell(token.owner.as_ref()),
-            plain_cell_or(token.used_at.map(|at| screen.format_time(at)), "not since start"),
+            plain_cell_or(token.used_at.map(|at| format_time(screen, at)), "not since start"),
         );
         vec![
             plain_cell(&token.name),
             plain_cell(&token.code),
             owner,
             plain_cell(format_scopes(token)),
-            plain_cell(screen.format_time(token.expires_at)),
+            plain_cell(format_time(screen, token.expires_at)),
             used,
         ]
     };

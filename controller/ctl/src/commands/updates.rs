@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use lucia_people::api::host_api::NodeView;
 use lucia_people::api::updates::{UpdatesLine, UpdatesView};
+use lucia_people::text::table::{Screen, Tone, plain_cell, plain_cell_or, render_table};
 use lucia_people::text::update_text::{
     describe_totals, describe_unlisted_count, describe_update_count, update_check_sections,
 };
@@ -24,7 +25,6 @@ use crate::call_error::CallError;
 use crate::orders::follow::NOT_DONE;
 use crate::orders::job_targets::{JobOptions, JobTargets};
 use crate::output::print_note;
-use crate::output::table::{Screen, Tone, plain_cell, plain_cell_or, render_table};
 use crate::output::text::{abbreviated_list, format_update_facts};
 use crate::problem::{Failure, problems};
 use crate::select::find::fetch_node;

@@ -14,6 +14,7 @@ use lucia_people::api::states::{StateCondition, StateLine};
 use lucia_people::api::updates::UpdatesLine;
 use lucia_people::diagnosis;
 use lucia_people::text::display;
+use lucia_people::text::table::{Screen, colorize};
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::{AccountName, Hostname, JoinTokenName};
@@ -30,7 +31,7 @@ use super::nodes::{certificate_cell, format_last_seen, push_clone_fields, state_
 use super::onboarding::format_pending_machine;
 use crate::client::Client;
 use crate::join_tokens::JoinTokenList;
-use crate::output::table::{Screen, colorize};
+use crate::output::terminal::format_time;
 use crate::output::text::{push_field, push_optional_field};
 use crate::problem::Failure;
 use crate::select::OneNode;
@@ -102,7 +103,7 @@ fn format_unprovisioned(machine: &Unprovisioned, screen: Screen) -> String {
     let mut out = format!("{}  Not provisioned\n", machine.hostname);
     push_field(&mut out, "id", machine.node_id.as_str());
     push_field(&mut out, "address", &machine.address.to_string());
-    push_field(&mut out, "last tried", &screen.format_time(machine.at));
+    push_field(&mut out, "last tried", &format_time(screen, machine.at));
     push_field(&mut out, "reason", &escape(machine.reason.as_str()));
     out
 }

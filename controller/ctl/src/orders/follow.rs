@@ -8,6 +8,7 @@ use lucia_people::api::jobs::{NodeProgress, ProgressView, QueryForm, QueryView, 
 use lucia_people::api::order_state::{JobVerdict, NodeStage};
 use lucia_people::api::uploads::release_option;
 use lucia_people::api::waves::{RolloutView, WaveState, WaveView};
+use lucia_people::text::table::{Tone, colorize};
 use lucia_people::text::update_text::install_result_sections;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
@@ -23,7 +24,6 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::call_error::{CallError, malformed_response};
 use crate::orders::verified_names::matches_node_code;
-use crate::output::table::{Tone, colorize};
 use crate::output::text::{abbreviated_list, format_update_facts};
 use crate::output::{print_note, write_stdout};
 use crate::problem::{FAILED, Failure, NOT_FOUND, Problem as _, UNAVAILABLE, USAGE, problems};

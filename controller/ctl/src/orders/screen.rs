@@ -14,7 +14,7 @@ use lucia_proto::owners::policy::Rule;
 
 use crate::client::{Client, OwnerIdentity};
 use crate::orders::verified_names::{NodeNames, ResolvedNode, existing_target_nodes};
-use crate::output::table;
+use crate::output::terminal;
 use crate::output::text::{abbreviated_list, wrapped};
 use crate::output::{print_note, write_stderr};
 use crate::problem::Failure;
@@ -33,7 +33,7 @@ pub(crate) async fn show_orders(
     resolved: &[ResolvedNode],
     assume_yes: bool,
 ) -> Result<(), Failure> {
-    let width = table::stderr_width();
+    let width = terminal::stderr_width();
     let mut actions = Vec::new();
     for order in orders.chunk_by(|one, next| one.body() == next.body()).filter_map(<[_]>::first) {
         let hashed = me.check_files(order).map_err(|error| Failure::from(error).mark_unsigned())?;

@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 use crate::call_error::CallError;
 use crate::client::{Client, OwnerIdentity};
 use crate::files::{self, DirectoryLock, FileError};
-use crate::output::table;
+use crate::output::terminal;
 use crate::output::text::{abbreviated_list, wrapped};
 use crate::output::{TerminalError, print_note, prompt};
 use crate::problem::{FAILED, Failure, USAGE, problems};
@@ -380,7 +380,7 @@ fn confirm_name(typed_name: &str, node: &NodeId, signed_name: &Hostname, assume_
         "You typed {0}. The order is for {signed_name} ({node}), and the worker has not confirmed that this node is {0}.",
         escape(typed_name)
     );
-    let question = format!("{}\nType {signed_name} to continue: ", wrapped(&sentence, table::stderr_width()));
+    let question = format!("{}\nType {signed_name} to continue: ", wrapped(&sentence, terminal::stderr_width()));
     let other = || NodeNameError::OtherName(typed_name.to_owned(), node.clone(), signed_name.clone());
     let text = prompt(&question, assume_yes)?.ok_or_else(other)?;
     if text.trim_end_matches(['\r', '\n']) == signed_name.as_str() {

@@ -1,11 +1,11 @@
 //! A streaming table of events: the heading once, then lines as they arrive.
 
+use lucia_people::text::table::{OMITTED_NOTICE, PrintedRow, Screen, StreamingTable};
 use lucia_proto::base::ids::NodeId;
 use serde::Serialize;
 
 use crate::output::names::DisplayNames;
 use crate::output::spinner;
-use crate::output::table::{OMITTED_NOTICE, PrintedRow, Screen, StreamingTable};
 use crate::output::text::wrapped;
 use crate::output::{to_json, write_stdout};
 use crate::problem::Failure;

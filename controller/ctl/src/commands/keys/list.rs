@@ -1,13 +1,14 @@
 //! `keys list`: the SSH keys that nodes report, and those that are pending.
 
 use lucia_people::api::states::{NodeStates, StateCondition, StateGroup, StateLine, group_lines};
+use lucia_people::text::table::{Tone, plain_cell, plain_cell_or, render_table_or_message};
 use lucia_proto::base::text::escape;
 use lucia_proto::orders::status::OrderSigner;
 use serde::Serialize;
 
 use crate::orders::state_orders;
 use crate::output::Output;
-use crate::output::table::{Tone, plain_cell, plain_cell_or, render_table_or_message};
+use crate::output::terminal::format_time;
 use crate::output::text::abbreviated_list;
 use crate::problem::Failure;
 use crate::roster::{self, OwnerNames};
@@ -61,8 +62,8 @@ pub(super) fn format_keys(groups: &[StateGroup<'_>], owners: &OwnerNames, empty:
             plain_cell(line.label()),
             plain_cell_or(abbreviated_list(group.nodes.iter().map(|node| &node.hostname), out.wide), "-"),
             (line.condition.label().to_owned(), tone),
-            plain_cell_or(group.oldest_report().map(|at| out.screen.format_time(at)), "never"),
-            plain_cell_or(line.status.expires_at.map(|end| out.screen.format_time(end)), "-"),
+            plain_cell_or(group.oldest_report().map(|at| format_time(out.screen, at)), "never"),
+            plain_cell_or(line.status.expires_at.map(|end| format_time(out.screen, end)), "-"),
             plain_cell_or(abbreviated_list(signers_of(line).iter().map(name), true), "-"),
             plain_cell(line.fingerprint()),
             plain_cell_or(line.status.origin.as_ref().map(|origin| origin.order.verification_code()), "-"),

@@ -6,6 +6,7 @@ use std::fmt::Write as _;
 use clap::Args;
 use lucia_daemon::clock::now;
 use lucia_people::api::stacks::{NodeStacks, StackGroup, StackProblem, group_stacks};
+use lucia_people::text::table::{Tone, plain_cell, render_table_or_message};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::text::escape;
@@ -19,7 +20,6 @@ use serde::Serialize;
 use tokio::time::sleep;
 
 use crate::commands::logs::{FOLLOW_GAP, fetch_page_with_retries, parse_line_count, parse_time};
-use crate::output::table::{Tone, plain_cell, render_table_or_message};
 use crate::output::text::{abbreviated_list, push_field, push_optional_field};
 use crate::output::{print_note, spinner, to_json, write_stdout};
 use crate::problem::{Failure, NOT_FOUND, USAGE, problems};

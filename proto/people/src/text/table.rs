@@ -1,10 +1,6 @@
 //! Tables that fit the terminal, with control characters escaped.
 
-use std::io::IsTerminal as _;
-
-use lucia_daemon::clock;
-use lucia_proto::base::text::{escape, format_duration};
-use lucia_proto::base::time::UnixTime;
+use lucia_proto::base::text::escape;
 use textwrap::core::display_width;
 
 /// A column is never narrowed below this to make room for another. It fits a full time, and enough of an id to tell it
@@ -29,77 +25,51 @@ const NEVER_CUT: [&str; 14] = [
     "STATUS",
     "UNIT",
 ];
-/// The width of a terminal that does not report one.
-const DEFAULT_WIDTH: usize = 80;
 
 /// The display that output goes to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Screen {
+pub struct Screen {
     /// The width in columns, from the terminal or `COLUMNS`.
-    pub(crate) width: Option<usize>,
-    pub(crate) colour: bool,
+    pub width: Option<usize>,
+    /// Whether to use color.
+    pub colour: bool,
     /// Whether it is a terminal, which can be redrawn.
-    pub(crate) terminal: bool,
+    pub terminal: bool,
 }
 
 impl Screen {
-    /// Describes standard output. Color is used only on a terminal and without `NO_COLOR` (no-color.org).
-    pub(crate) fn for_stdout() -> Self {
-        let terminal = std::io::stdout().is_terminal();
-        let reported = terminal_size::terminal_size_of(std::io::stdout()).map(|(width, _)| usize::from(width.0));
-        let columns = std::env::var_os("COLUMNS").and_then(|text| text.to_str()?.parse().ok());
-        let no_color = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
-        Self { width: choose_width(terminal, reported, columns), colour: terminal && !no_color, terminal }
-    }
-
-    /// Formats a time: relative where width matters, exact in a pipe and with `-o wide`.
-    pub(crate) fn format_time(self, at: UnixTime) -> String {
-        match clock::now() {
-            _ if self.width.is_none() => at.to_string(),
-            now if at > now => format!("in {}", format_duration(at.since(now))),
-            now => format!("{} ago", format_duration(now.since(at))),
-        }
-    }
-}
-
-/// Returns the width of standard error if it is a terminal. Notes and prompts go there, and may be redirected to a
-/// file.
-pub(crate) fn stderr_width() -> Option<usize> {
-    let terminal = std::io::stderr().is_terminal();
-    let reported = terminal_size::terminal_size_of(std::io::stderr()).map(|(width, _)| usize::from(width.0));
-    choose_width(terminal, reported, None)
-}
-
-/// Returns the terminal's reported width, else `COLUMNS` (as set by `watch`), else the default for a terminal, else
-/// `None`.
-fn choose_width(is_terminal: bool, reported_width: Option<usize>, columns_env: Option<usize>) -> Option<usize> {
-    let some = |width: Option<usize>| width.filter(|width| *width > 0);
-    some(reported_width.filter(|_| is_terminal))
-        .or_else(|| some(columns_env))
-        .or_else(|| is_terminal.then_some(DEFAULT_WIDTH))
+    /// No limit on the width, and no color.
+    pub const PLAIN: Self = Self { width: None, colour: false, terminal: false };
 }
 
 /// The meaning of a cell, which determines its color.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Tone {
+pub enum Tone {
+    /// No color.
     Plain,
+    /// Green.
     Good,
+    /// Yellow.
     Attention,
+    /// Red.
     Bad,
 }
 
-pub(crate) type PrintedRow = Vec<(String, Tone)>;
+/// The cells of a row, not yet escaped.
+pub type PrintedRow = Vec<(String, Tone)>;
 
-pub(crate) fn plain_cell(text: impl ToString) -> (String, Tone) {
+/// Returns a cell without color.
+pub fn plain_cell(text: impl ToString) -> (String, Tone) {
     (text.to_string(), Tone::Plain)
 }
 
-pub(crate) fn plain_cell_or(text: Option<impl ToString>, placeholder: &str) -> (String, Tone) {
+/// Like [`plain_cell`], with a placeholder for a missing value.
+pub fn plain_cell_or(text: Option<impl ToString>, placeholder: &str) -> (String, Tone) {
     text.map_or_else(|| plain_cell(placeholder), plain_cell)
 }
 
 /// Colors text if color is enabled. The text must already be escaped.
-pub(crate) fn colorize(text: &str, tone: Tone, screen: Screen) -> String {
+pub fn colorize(text: &str, tone: Tone, screen: Screen) -> String {
     let code = match tone {
         Tone::Plain => return text.to_owned(),
         Tone::Good => "32",
@@ -110,11 +80,11 @@ pub(crate) fn colorize(text: &str, tone: Tone, screen: Screen) -> String {
 }
 
 /// Printed once below a table whose columns do not all fit.
-pub(crate) const OMITTED_NOTICE: &str = "More with -o wide.\n";
+pub const OMITTED_NOTICE: &str = "More with -o wide.\n";
 
 /// Formats a table with a heading. On a narrow terminal, empty columns are dropped first. Then the widest ones are
 /// truncated with an ellipsis. Finally the last ones are cut, or omitted with a notice if nothing of them would remain.
-pub(crate) fn render_table(heading: &[&str], rows: &[PrintedRow], screen: Screen) -> String {
+pub fn render_table(heading: &[&str], rows: &[PrintedRow], screen: Screen) -> String {
     let mut streaming = StreamingTable::new(heading);
     let mut out = streaming.format_heading(rows, screen);
     rows.iter().for_each(|row| out.push_str(&streaming.format_row(row, screen)));
@@ -124,7 +94,8 @@ pub(crate) fn render_table(heading: &[&str], rows: &[PrintedRow], screen: Screen
     out
 }
 
-pub(crate) fn render_table_or_message(
+/// Like [`render_table`], with a message in place of an empty table.
+pub fn render_table_or_message(
     heading: &[&str],
     rows: impl IntoIterator<Item = PrintedRow>,
     empty_message: &str,
@@ -135,25 +106,28 @@ pub(crate) fn render_table_or_message(
 }
 
 /// A table that is printed in parts. Its columns only grow. Cells beyond the heading are not shown.
-pub(crate) struct StreamingTable {
+#[derive(Debug)]
+pub struct StreamingTable {
     heading: PrintedRow,
-    pub(crate) begun: bool,
+    /// Whether the heading was printed.
+    pub begun: bool,
     widths: Vec<usize>,
     /// Empty columns that are dropped to make room for the others.
     empty: Vec<bool>,
     /// Whether an omitted column has content.
-    pub(crate) has_omitted: bool,
+    pub has_omitted: bool,
 }
 
 impl StreamingTable {
-    pub(crate) fn new(heading: &[&str]) -> Self {
+    /// Starts a table with this heading.
+    pub fn new(heading: &[&str]) -> Self {
         let widths = heading.iter().map(|title| display_width(title)).collect();
         let heading: PrintedRow = heading.iter().map(plain_cell).collect();
         Self { widths, empty: vec![false; heading.len()], heading, begun: false, has_omitted: false }
     }
 
     /// Formats these rows, each with the text below it. The heading precedes the first row.
-    pub(crate) fn format_rows(&mut self, rows: &[(PrintedRow, String)], screen: Screen) -> String {
+    pub fn format_rows(&mut self, rows: &[(PrintedRow, String)], screen: Screen) -> String {
         let cells: Vec<PrintedRow> = rows.iter().map(|(row, _)| row.clone()).collect();
         let mut out = if self.begun || rows.is_empty() { String::new() } else { self.format_heading(&cells, screen) };
         self.begun |= !rows.is_empty();
@@ -257,7 +231,7 @@ fn truncated(text: &str, max_width: usize) -> String {
 mod tests {
     use super::*;
 
-    const PIPE: Screen = Screen { width: None, colour: false, terminal: false };
+    const PIPE: Screen = Screen::PLAIN;
 
     fn row(cells: &[&str]) -> Vec<(String, Tone)> {
         cells.iter().map(|cell| ((*cell).to_owned(), Tone::Plain)).collect()
@@ -313,17 +287,6 @@ mod tests {
     }
 
     #[test]
-    fn times_are_relative_on_screen_and_exact_in_pipes() {
-        let (now, offset) = (clock::now(), std::time::Duration::from_secs(330));
-        let screen = Screen { width: Some(80), ..PIPE };
-        assert_eq!(
-            [screen.format_time(now.minus(offset)), screen.format_time(now.plus(offset))],
-            ["5 min ago", "in 5 min"]
-        );
-        assert_eq!(PIPE.format_time(now), now.to_string());
-    }
-
-    #[test]
     fn empty_columns_are_dropped_first_and_omissions_noted() {
         let heading = ["HOSTNAME", "TEMPERATURE", "STORAGE FREE"];
         let rows = [row(&["web-1", "-", "14.9 GiB of 20.0 GiB"]), row(&["a", "", "1.0 GiB of 20.0 GiB"])];
@@ -348,23 +311,6 @@ mod tests {
         assert_eq!(list.format_heading(&[row(&["12345", ""])], narrow), "A\n");
         assert_eq!((list.format_row(&row(&["12345", ""]), narrow).as_str(), list.has_omitted), ("12345\n", false));
         assert_eq!((list.format_row(&row(&["12345", "b"]), narrow).as_str(), list.has_omitted), ("12345\n", true));
-    }
-
-    #[test]
-    fn terminal_has_a_width_and_pipe_needs_columns() {
-        for (terminal, reported, columns, want) in [
-            (true, Some(120), None, Some(120)),
-            (true, Some(120), Some(60), Some(120)),
-            (true, Some(0), Some(100), Some(100)),
-            (true, None, Some(100), Some(100)),
-            (true, Some(0), Some(0), Some(80)),
-            (true, None, None, Some(80)),
-            (false, None, Some(100), Some(100)),
-            (false, Some(120), None, None),
-            (false, None, None, None),
-        ] {
-            assert_eq!(choose_width(terminal, reported, columns), want, "{terminal} {reported:?} {columns:?}");
-        }
     }
 
     #[test]
