@@ -9,6 +9,7 @@ use clap::Subcommand;
 use lucia_daemon::clock::now;
 use lucia_daemon::exit::Exit;
 use lucia_people::api::audit::AuditError;
+use lucia_people::text::table::{Screen, plain_cell, render_table};
 use lucia_proto::base::limits::AUDIT_LINE_MAX;
 use lucia_proto::base::text::{escape, pluralize};
 use lucia_proto::files::audit_chain::AuditChain;
@@ -71,12 +72,12 @@ fn anchors_table(anchors: &[&AuditAnchor]) -> String {
         return "No anchors yet. While it runs, the worker anchors the controller's audit log once an hour.\n"
             .to_owned();
     };
-    let mut out = format!("{:<20} {:<8} HASH OF THE LAST LINE\n", "SEEN", "LINES");
-    for AuditAnchor { at, chain, accepted } in anchors {
-        let what = if *accepted { "  accepted manually" } else { "" };
-        // Writing into a String cannot fail.
-        let _ = writeln!(out, "{:<20} {:<8} {}{what}", at.to_string(), chain.entries, chain.head);
-    }
+    let row = |AuditAnchor { at, chain, accepted }: &AuditAnchor| {
+        let what = if *accepted { "accepted manually" } else { "" };
+        vec![plain_cell(at), plain_cell(chain.entries), plain_cell(chain.head), plain_cell(what)]
+    };
+    let rows: Vec<_> = anchors.iter().copied().map(row).collect();
+    let mut out = render_table(&["SEEN", "LINES", "HASH OF THE LAST LINE", ""], &rows, Screen::PLAIN);
     let AuditChain { entries, head } = last.chain;
     let _ = writeln!(out, "\nTo verify the audit log up to line {entries}, run:");
     let _ = writeln!(out, "  luciactl audit verify --anchor {entries}:{head}");

@@ -6,6 +6,7 @@ use clap::{Subcommand, ValueEnum};
 use lucia_daemon::clock::now;
 use lucia_daemon::exit::Exit;
 use lucia_people::text::display::trailing_hex_digits;
+use lucia_people::text::table::{Screen, StreamingTable, plain_cell};
 use lucia_proto::base::limits::OWNER_KEYS_MAX;
 use lucia_proto::base::text::escape;
 use lucia_proto::owners::owner::{KeyUse, Owner, OwnerName, Role};
@@ -124,18 +125,19 @@ fn approvable_applications(config: &Config) -> Result<Applications, Exit> {
 }
 
 fn pending_table(applications: &Applications) -> String {
-    let mut out = String::new();
-    if applications.open.is_empty() {
-        out.push_str("No owner requests are pending. To apply, run `luciactl login` on your own computer.\n");
-    } else {
-        let _ = writeln!(out, "{:<15} {:<20} UNTIL", "CODE", "NAME");
-    }
+    let mut rows = Vec::new();
     for Applicant { code, name, expires_at, passkey_of, .. } in &applications.open {
-        let what = if passkey_of.is_some() { "  a passkey for orders on the page" } else { "" };
-        let _ = writeln!(out, "{:<15} {:<20} {expires_at}{what}", code.as_str(), name.as_str());
-        let _ = writeln!(out, "  Compare the code with the applicant's own screen, copy HEX from there, and run:");
-        let _ = writeln!(out, "  lucia-enrollment-worker owner approve {code} --fingerprint HEX");
-        let _ = writeln!(out, "  If you do not know the applicant: lucia-enrollment-worker owner reject {code}");
+        let what = if passkey_of.is_some() { "a passkey for orders on the page" } else { "" };
+        let advice = format!(
+            "  Compare the code with the applicant's own screen, copy HEX from there, and run:\n  \
+             lucia-enrollment-worker owner approve {code} --fingerprint HEX\n  \
+             If you do not know the applicant: lucia-enrollment-worker owner reject {code}\n"
+        );
+        rows.push((vec![plain_cell(code), plain_cell(name), plain_cell(expires_at), plain_cell(what)], advice));
+    }
+    let mut out = StreamingTable::new(&["CODE", "NAME", "UNTIL", ""]).format_rows(&rows, Screen::PLAIN);
+    if rows.is_empty() {
+        out.push_str("No owner requests are pending. To apply, run `luciactl login` on your own computer.\n");
     }
     for problem in &applications.problems {
         let _ = writeln!(out, "\n! {}", escape(problem));

@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 
 use clap::Subcommand;
 use lucia_daemon::exit::Exit;
+use lucia_people::text::table::{Screen, plain_cell, render_table};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::{LaterKind, OrderKind};
@@ -136,15 +137,14 @@ fn page_kind_names(kinds: &PageKinds) -> Vec<String> {
 }
 
 fn policy_table(policy: &OrderPolicy) -> String {
-    let mut out = format!("{:<20} RULE\n", "KIND OF ORDER");
-    for kind in OrderKind::ALL {
-        let _ = writeln!(out, "{:<20} {}", kind.as_str(), describe_rule(policy.effective_rule(*kind)));
-    }
+    let row = |kind: &str, rule: &str| vec![plain_cell(kind), plain_cell(rule)];
+    let mut rows: Vec<_> =
+        OrderKind::ALL.iter().map(|kind| row(kind.as_str(), describe_rule(policy.effective_rule(*kind)))).collect();
     for kind in policy.unknown_kinds() {
-        let _ = writeln!(out, "{:<20} unknown to this version, which forbids it", kind.as_str());
+        rows.push(row(kind.as_str(), "unknown to this version, which forbids it"));
     }
-    let _ = writeln!(out, "{:<20} {}", "future kinds", describe_rule(policy.default_rule()));
-    out
+    rows.push(row("future kinds", describe_rule(policy.default_rule())));
+    render_table(&["KIND OF ORDER", "RULE"], &rows, Screen::PLAIN)
 }
 
 const fn describe_rule(rule: Rule) -> &'static str {

@@ -1,7 +1,6 @@
 //! The roster's members and their keys, as commands list and name them.
 
-use std::fmt::Write as _;
-
+use lucia_people::text::table::{Screen, plain_cell, plain_cell_or, render_table};
 use lucia_proto::owners::owner::{self, KeyUse, Owner, OwnerId, OwnerKey, OwnerName, Role};
 use lucia_proto::owners::roster::VerifiedRoster;
 use lucia_proto::pki::key::{Fingerprint, NodePublicKey, VerificationCode};
@@ -57,7 +56,7 @@ pub(crate) fn owners_table(rows: &[OwnerRow]) -> String {
             owner pending` here.\n"
             .to_owned();
     }
-    let mut out = format!("{:<20} {:<7} KEYS\n", "NAME", "ROLE");
+    let mut lines = Vec::new();
     for OwnerRow { name, role, keys, .. } in rows {
         for (at, key) in keys.iter().enumerate() {
             let (name, role) = if at == 0 { (name.as_str(), role_name(*role)) } else { ("", "") };
@@ -65,12 +64,11 @@ pub(crate) fn owners_table(rows: &[OwnerRow]) -> String {
                 KeyUse::OwnerKey => "owner key",
                 KeyUse::OrderPasskey => "passkey",
             };
-            let code = key.code.as_ref().map_or("-", VerificationCode::as_str);
-            let fingerprint = key.fingerprint.map(|fingerprint| fingerprint.to_string()).unwrap_or_default();
-            let _ = writeln!(out, "{name:<20} {role:<7} {what:<9} {code:<14} {fingerprint}");
+            let (code, fingerprint) = (plain_cell_or(key.code.as_ref(), "-"), plain_cell_or(key.fingerprint, "-"));
+            lines.push(vec![plain_cell(name), plain_cell(role), plain_cell(what), code, fingerprint]);
         }
     }
-    out
+    render_table(&["NAME", "ROLE", "KEY", "CODE", "FINGERPRINT"], &lines, Screen::PLAIN)
 }
 
 pub(crate) fn find_key(person: &Owner, fingerprint_or_code: &str) -> Result<(OwnerKey, Fingerprint), String> {

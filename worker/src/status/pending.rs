@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 
+use lucia_people::text::table::{Screen, StreamingTable, plain_cell};
 use lucia_proto::base::text::escape;
 
 use crate::survey::{Outlook, Survey, SurveyRow};
@@ -9,23 +10,18 @@ use crate::survey::{Outlook, Survey, SurveyRow};
 /// Formats the queue: one line per request, then any problems.
 #[must_use]
 pub fn pending_table(survey: &Survey) -> String {
-    let mut out = String::new();
-    if survey.requests.is_empty() {
-        out.push_str("No requests are pending.\n");
-    } else {
-        let _ = writeln!(out, "{:<15} {:<20} {:<20} STATE", "CODE", "HOSTNAME", "UNTIL");
-    }
+    let mut rows = Vec::new();
     for SurveyRow { code, hostname, expires_at, outlook, fingerprint, name_of, renamed_from, .. } in &survey.requests {
         let state = match outlook {
             Outlook::AwaitsAdmission => "waiting for approval".to_owned(),
             Outlook::AwaitsOwner => "waiting for an owner".to_owned(),
             Outlook::AwaitsReplacement => "waiting to replace the node with this name".to_owned(),
             Outlook::AwaitsRename => "waiting to be renamed".to_owned(),
-            Outlook::AwaitsRoom(why) => format!("waiting: {}", escape(why)),
+            Outlook::AwaitsRoom(why) => format!("waiting: {why}"),
             Outlook::Answered => "approved".to_owned(),
-            Outlook::Refused(why) => format!("refused: {}", escape(why)),
+            Outlook::Refused(why) => format!("refused: {why}"),
         };
-        let _ = writeln!(out, "{:<15} {:<20} {:<20} {state}", code.as_str(), hostname.as_str(), expires_at.to_string());
+        let mut out = String::new();
         if *outlook == Outlook::AwaitsOwner {
             let _ =
                 writeln!(out, "  An owner drafts its approval and signs it on their own computer: luciactl sign CODE");
@@ -52,6 +48,11 @@ pub fn pending_table(survey: &Survey) -> String {
                 writeln!(out, "  HEX from there (the fingerprint that `lucia-node-agent discover` showed). Then run:");
             let _ = writeln!(out, "  lucia-enrollment-worker approve {code} --fingerprint HEX --replaces {hostname}");
         }
+        rows.push((vec![plain_cell(code), plain_cell(hostname), plain_cell(expires_at), plain_cell(state)], out));
+    }
+    let mut out = StreamingTable::new(&["CODE", "HOSTNAME", "UNTIL", "STATE"]).format_rows(&rows, Screen::PLAIN);
+    if rows.is_empty() {
+        out.push_str("No requests are pending.\n");
     }
     for problem in &survey.problems {
         let _ = writeln!(out, "\n! {}", escape(problem));
