@@ -42,6 +42,7 @@ const PROTO_DEPENDENCIES: &[&str] = &[
     "hex",
     "hpke",
     "icu_properties",
+    "ipnet",
     "p256",
     "rcgen",
     "ring",

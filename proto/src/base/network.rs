@@ -1,16 +1,14 @@
 //! An address range such as `10.0.0.0/8`.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 use std::str::FromStr;
 
+use ipnet::IpNet;
 use thiserror::Error;
 
 /// A range of IPv4 or IPv6 addresses. An IPv4-mapped IPv6 address counts as IPv4.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Network {
-    first: IpAddr,
-    prefix: u8,
-}
+pub struct Network(IpNet);
 
 /// The text is not a range.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -23,7 +21,7 @@ impl Network {
     /// Returns whether the range contains `address`.
     #[must_use]
     pub fn contains(&self, address: IpAddr) -> bool {
-        mask_to_prefix(address.to_canonical(), self.prefix) == self.first
+        self.0.contains(&address.to_canonical())
     }
 }
 
@@ -32,25 +30,9 @@ impl FromStr for Network {
 
     /// Parses `address/prefix` or a single address. Bits beyond the prefix are rejected as misleading.
     fn from_str(text: &str) -> Result<Self, BadNetwork> {
-        let bad = || BadNetwork { text: text.chars().take(64).collect() };
-        let (address, prefix) = match text.split_once('/') {
-            Some((address, prefix)) => (address, Some(prefix)),
-            None => (text, None),
-        };
-        let first: IpAddr = address.parse().map_err(|_| bad())?;
-        let widest = if first.is_ipv4() { 32 } else { 128 };
-        let prefix = match prefix {
-            None => widest,
-            Some(digits) if digits.len() <= 3 && digits.bytes().all(|b| b.is_ascii_digit()) => {
-                digits.parse().ok().filter(|prefix| *prefix <= widest).ok_or_else(bad)?
-            }
-            Some(_) => return Err(bad()),
-        };
-        if mask_to_prefix(first, prefix) == first && first.to_canonical() == first {
-            Ok(Self { first, prefix })
-        } else {
-            Err(bad())
-        }
+        let network = text.parse().or_else(|_| text.parse::<IpAddr>().map(IpNet::from)).ok();
+        let is_exact = |network: &IpNet| network.addr().to_canonical() == network.network();
+        network.filter(is_exact).map(Self).ok_or_else(|| BadNetwork { text: text.chars().take(64).collect() })
     }
 }
 
@@ -59,14 +41,7 @@ impl FromStr for Network {
 #[must_use]
 pub fn source_of(address: IpAddr) -> IpAddr {
     let address = address.to_canonical();
-    mask_to_prefix(address, if address.is_ipv4() { 32 } else { 64 })
-}
-
-fn mask_to_prefix(address: IpAddr, prefix_len: u8) -> IpAddr {
-    match address {
-        IpAddr::V4(v4) => IpAddr::V4(v4 & !Ipv4Addr::from_bits(u32::MAX.unbounded_shr(prefix_len.into()))),
-        IpAddr::V6(v6) => IpAddr::V6(v6 & !Ipv6Addr::from_bits(u128::MAX.unbounded_shr(prefix_len.into()))),
-    }
+    IpNet::new(address, if address.is_ipv4() { 32 } else { 64 }).map_or(address, |source| source.network())
 }
 
 #[cfg(test)]
@@ -88,9 +63,17 @@ mod tests {
             assert!(network.contains(inside.parse().unwrap()), "{text} {inside}");
             assert!(!network.contains(outside.parse().unwrap()), "{text} {outside}");
         }
-        for bad in
-            ["", "10.0.0.1/8", "10.0.0.0/33", "10.0.0.0/+8", "10.0.0.0/", "fd00::/129", "::ffff:10.0.0.0/104", "a"]
-        {
+        for bad in [
+            "",
+            "10.0.0.1/8",
+            "10.0.0.0/33",
+            "10.0.0.0/+8",
+            "10.0.0.0/",
+            "fd00::/129",
+            "::ffff:10.0.0.0/104",
+            "010.0.0.0/8",
+            "a",
+        ] {
             assert!(bad.parse::<Network>().is_err(), "{bad:?}");
         }
     }
