@@ -146,10 +146,6 @@ fn run_agent(root: &Path, force: bool) -> Result<(), Exit> {
     let status = status.or_failed(format!("cannot run /{AGENT}"))?;
     match status.code().and_then(|code| u8::try_from(code).ok()) {
         Some(0) => Ok(()),
-        // An owner can order an older agent than the package's.
-        Some(exit::USAGE) => Err(Exit::failed(
-            "this node's agent is too old for provisioning. An owner can update it; see luciactl agents update --help",
-        )),
         Some(code) => Err(Exit::silent(code)),
         None => Err(Exit::failed(format!("the agent failed ({status})"))),
     }

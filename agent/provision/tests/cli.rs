@@ -61,13 +61,12 @@ fn credentials_are_due_after_a_rename_or_rekey() {
 }
 
 #[test]
-fn renew_explains_an_agent_without_provisioning() {
-    for (agent_exit, exit, is_explained) in [(0, 0, false), (78, 78, false), (64, 1, true)] {
+fn renew_exits_as_the_agent_does() {
+    for agent_exit in [0, 78] {
         let prepare = format!(
             "echo 'exit {agent_exit}' | sed '1i#!/bin/sh' | install -D /dev/stdin usr/lib/lucia/agent/lucia-node-agent"
         );
-        let (code, output) = run(&prepare, "renew 2>&1");
-        assert_eq!((code, output.contains("luciactl agents update")), (Some(exit), is_explained));
+        assert_eq!(run(&prepare, "renew 2>&1").0, Some(agent_exit));
     }
 }
 

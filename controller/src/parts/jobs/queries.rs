@@ -95,12 +95,6 @@ pub(crate) fn answer_to_view(kind: QueryKind, answer: QueryAnswer) -> Result<Que
             let message = format!("The node reports: {}", escape(message.as_str()));
             return Err(Refusal::with_private_reason(Code::AskFailed, message, "a query failed on its node"));
         }
-        // The controller has checked the body, so the agent does not know a part of it.
-        (Some(QueryRefusal::Malformed), _) if kind == QueryKind::Logs => {
-            let message = "The node's agent is too old to read the whole journal or the kernel's log, or to filter by \
-                           priority. Choose a unit, or update the agent: luciactl agents update --help";
-            return Err(Refusal::new(Code::AskFailed, message));
-        }
         (Some(why), _) => return Err(query_refusal(kind, why)),
         (None, _) => {}
     }
