@@ -2,7 +2,7 @@
 //!
 //! Reading order, where each module uses only those to its left: host < apt, systemd, docker < runtime, release <
 //! directory, keys, stacks < client <
-//! identity < owners < orders < queries < inventory < usage, startup, install < managed < join < cli
+//! identity < owners < queries < inventory < usage, startup, install < managed < join < cli
 //!
 //! | module | holds |
 //! |---|---|

@@ -78,7 +78,6 @@ const ORDER: &[(&str, &[&str])] = &[
             "client",
             "identity",
             "owners",
-            "orders",
             "queries",
             "inventory",
             "usage",
