@@ -18,11 +18,12 @@ use lucia_proto::pki::key::Fingerprint;
 
 use super::audit_anchors::AuditAnchors;
 use super::controllers::ControllerRecord;
+use super::entry::{AuthorizedBy, Entry, JournalMark, NodeNames, OrderEffect, OrderedBy};
 use super::error::ApplyResult;
 use super::join_tokens::JoinTokenRecord;
 use super::people::RosterHistory;
 use super::provisioning::{AcceptedToken, Shutdown};
-use super::{AuthorizedBy, Entry, HourlyWindow, JournalMark, NodeNames, OrderEffect, OrderedBy};
+use super::recent::HourlyWindow;
 
 /// A node released from its lapse must renew within this time, or be released again.
 const RELEASE_LIFETIME: Duration = Duration::from_secs(24 * 3600);
