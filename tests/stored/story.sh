@@ -84,7 +84,7 @@ add_nodes() {
     alice "machines approve ${hex:0:4}-${hex:4:4}-${hex:8:4} --fingerprint $hex --hostname $name --yes"
   done
   for name in web-1 web-2 old-1; do wait_until_online $name; done
-  # Nobody approves this one.
+  # No owner approves this one.
   eventually on site "luciactl --json $(spell machines) | grep new-1"
   on new-1 'systemctl stop join'
   alice 'machines close'
@@ -105,7 +105,7 @@ give_orders() {
   eventually on web-1 'grep -c ssh-ed25519 /etc/ssh/lucia-authorized-keys/admin | grep -x 1'
   alice 'account token add prometheus --scope status,nodes --days 90' >/dev/null
   on web-1 'lucia-node-agent policy two-owners restart'
-  on site 'lucia-enrollment-worker roster policy set restart-service=two-owners'
+  on site 'lucia-enrollment-worker roster policy set restart-service=two-owners --yes'
 }
 
 rename_and_remove() {
@@ -153,14 +153,14 @@ join_with_tokens() {
   eventually on edge-2 'lucia-node-contact status | grep joined'
 }
 
-# Nothing answers for ntfy, so the connector has messages to keep.
+# Nothing listens on ntfy's port, so the connector has messages to keep.
 start_connector() {
   on site 'cd /etc; echo 2 | tee lucia-test-alert-problem lucia-test-address-stable lucia-test-records lucia-test-connector-poll
     apt-get install -y lucia-connector; lucia-connector setup
     echo peer password | install -m 0640 -g lucia-connector /dev/stdin /etc/lucia/adguard.password' >/dev/null
   on site 'cat >>/etc/lucia/connector.toml; systemctl restart lucia-connector' <<END
 [alerts.phone]
-ntfy = "https://ntfy.example.org/servers"
+ntfy = "https://controller.example.org:8444/servers"
 [dns]
 adguard = "$ADGUARD"
 user = "lucia"
