@@ -119,7 +119,7 @@ mod tests {
                 let scratch = scratch_with_dirs();
                 assert!(dir.open(&scratch.root()).is_ok());
                 let at = scratch.root().join(part);
-                for mode in [0o777, 0o775, 0o1777, 0o2755] {
+                for mode in [0o777, 0o775, 0o1777, 0o2775] {
                     fs::set_permissions(&at, fs::Permissions::from_mode(mode)).unwrap();
                     assert!(matches!(dir.open(&scratch.root()), Err(DirError::Refused { .. })), "{part} {mode:o}");
                 }

@@ -167,7 +167,6 @@ impl Site {
     /// Opens a connection without TLS, with timeouts.
     pub(crate) fn connect_plain(&self) -> io::Result<TcpStream> {
         let mut stream = TcpStream::connect(self.address)?;
-        stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(TIMEOUT))?;
         stream.set_write_timeout(Some(TIMEOUT))?;
         stream.write_all(&self.preamble)?;

@@ -51,7 +51,7 @@ async fn node_past_max_lapse_recovers_after_release() {
         let issued = |world: &World| world.ledger().iter().filter(|line| line["kind"] == "issued").count();
         assert_eq!(issued(&world), 1, "{days} days: nothing is signed without the act");
         // This checks the data in the ledger and journal. That `release-lapse` shows it and asks for the code is tested
-        // in worker/tests/authority.rs.
+        // in worker/tests/it/authority.rs.
         let seen = world.release_lapse(&id);
         assert_eq!(seen.gone.as_secs() / 86_400, u64::from(days) - 7, "by the ledger, from the certificate's end");
         let at = |place: u8| std::net::IpAddr::from([10, 0, place, 1]);

@@ -273,7 +273,7 @@ pub(crate) const WRITES: &[(&str, usize)] = &[
     ("controller/src/store/export.rs", 5),
     // controller/src/parts/tests/import.rs walks them.
     ("controller/src/store/import.rs", 5),
-    ("controller/src/store/layout.rs", 5),
+    ("controller/src/store/layout.rs", 1),
     ("controller/src/store/open.rs", 1),
     // Parts of a commit.
     ("controller/src/store/audited.rs", 2),
@@ -305,6 +305,7 @@ pub(crate) const WRITES: &[(&str, usize)] = &[
     ("worker/src/site/ca.rs", 1),
     ("worker/src/site/restore.rs", 8),
     ("worker/src/site/services.rs", 2),
+    ("worker/src/owners/queue.rs", 1),
     ("worker/src/owners/roster.rs", 3),
     ("worker/src/cycle.rs", 3),
     ("worker/src/cycle/deliver.rs", 1),

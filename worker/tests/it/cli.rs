@@ -248,9 +248,9 @@ fn monotonic_time() -> Duration {
 }
 
 /// The worker as a daemon, stopped when the test ends.
-struct LoggedDaemon(Child);
+struct NotifyingDaemon(Child);
 
-impl LoggedDaemon {
+impl NotifyingDaemon {
     fn start(site: &Site) -> Self {
         let child = command()
             .arg("run")
@@ -279,7 +279,7 @@ impl LoggedDaemon {
     }
 }
 
-impl Drop for LoggedDaemon {
+impl Drop for NotifyingDaemon {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -295,7 +295,7 @@ fn run_notifies_systemd_answers_promptly_and_stops_on_sigterm() {
         let is_it = (0..20).any(|_| next_message(&socket).contains(want));
         assert!(is_it, "never heard {want}");
     };
-    let mut daemon = LoggedDaemon::start(&site);
+    let mut daemon = NotifyingDaemon::start(&site);
     heard("READY=1");
     heard("WATCHDOG=1");
     let node = TestNode::new(1);
@@ -321,7 +321,7 @@ fn file_event_flood_does_not_spin_the_worker() {
     let mut site = Site::new("admission = \"journal\"");
     let socket = UnixDatagram::bind(site.path("notify")).unwrap();
     socket.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
-    let mut daemon = LoggedDaemon::start(&site);
+    let mut daemon = NotifyingDaemon::start(&site);
     while !next_message(&socket).contains("WATCHDOG=1") {}
     // Rename as fast as possible for two seconds; each turn pings the watchdog once.
     let (from, to) = (site.controller.dir.join("nodes/x"), site.controller.dir.join("nodes/removals/x"));
@@ -356,7 +356,7 @@ fn admit_works_beside_a_running_worker() {
     let node = TestNode::new(1);
     site.controller.approve(&node);
     site.controller.request_certificate(&node);
-    let _daemon = LoggedDaemon::start(&site);
+    let _daemon = NotifyingDaemon::start(&site);
     next_message(&socket);
     let code = node.fingerprint.verification_code();
     let ran = site.run(&["approve", code.as_str(), "--fingerprint", &node.fingerprint.to_string()]);
@@ -370,7 +370,7 @@ fn owners_come_and_go_beside_a_running_worker() {
     let site = Site::new("");
     let socket = UnixDatagram::bind(site.path("notify")).unwrap();
     socket.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
-    let mut daemon = LoggedDaemon::start(&site);
+    let mut daemon = NotifyingDaemon::start(&site);
     next_message(&socket);
     for (number, name) in [(41, "alice"), (43, "bob"), (45, "victor")] {
         let who = TestOwner::new(name, number);
@@ -399,7 +399,7 @@ fn retire_key_needs_root_key_and_stopped_worker() {
         .expect(1, "not this fleet's");
     let socket = UnixDatagram::bind(site.path("notify")).unwrap();
     socket.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
-    let daemon = LoggedDaemon::start(&site);
+    let daemon = NotifyingDaemon::start(&site);
     next_message(&socket);
     site.run(&["retire-key", "--root-key", file]).expect(1, "systemctl stop lucia-enrollment-worker");
     drop(daemon);

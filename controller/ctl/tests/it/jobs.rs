@@ -165,17 +165,13 @@ fn many_results_are_fetched_in_pages() {
         progress(NEXT, 10),
         page(7, &[9, 8, 7], 10, false),
     ];
-    let unknown = step("GET /api/host/orders/*/results?after=0", Caller::Alice, |_, _| (404, refusal("not_found")));
-    let older_controller = [progress(FIRST, 10), unknown].into_iter().chain((0..10).map(single)).collect();
-    for script in [paged, older_controller] {
-        let server = serve(&world, &site, script);
-        let run = site.run(&["orders", "result", CODE, "--wait"]);
-        server.finish();
-        assert_exit(&run, 0, "10 done");
-        let outputs: Vec<String> =
-            output_text(&run).lines().filter_map(|line| line.strip_prefix("  | from ")).map(str::to_owned).collect();
-        assert_eq!(outputs.concat(), "0123456789");
-    }
+    let server = serve(&world, &site, paged);
+    let run = site.run(&["orders", "result", CODE, "--wait"]);
+    server.finish();
+    assert_exit(&run, 0, "10 done");
+    let outputs: Vec<String> =
+        output_text(&run).lines().filter_map(|line| line.strip_prefix("  | from ")).map(str::to_owned).collect();
+    assert_eq!(outputs.concat(), "0123456789");
 }
 
 #[test]

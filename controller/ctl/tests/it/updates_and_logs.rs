@@ -164,9 +164,8 @@ fn waves_are_confirmed_once_and_offline_nodes_go_last() {
     let screen = text.split_once("Type yes").unwrap().0;
     assert_eq!(screen.matches("Installs security updates").count(), 1, "{text}");
     assert!(screen.contains("wave 1: n7") && screen.contains("wave 2: n8"), "{text}");
-    for ((draft, call), node) in
-        parse_json::<RolloutDrafts>(&calls[3].body).drafts.into_iter().zip(&calls[4..]).zip([&world.node, &world.other])
-    {
+    let drafts = parse_json::<RolloutDrafts>(&calls[3].body).with_all_bodies().drafts;
+    for ((draft, call), node) in drafts.into_iter().zip(&calls[4..]).zip([&world.node, &world.other]) {
         assert_eq!(draft.parse().unwrap().head().nodes, std::slice::from_ref(&node.node_id));
         assert_eq!(draft.body, r#"{"scope":"security","heldToo":false}"#);
         let order =
@@ -304,7 +303,7 @@ fn retry_repeats_only_what_an_owner_had_signed() {
         assert_eq!((done, server.requests().len()), (is_signed, if is_signed { 9 } else { 5 }), "{text}");
         if is_signed {
             let sent = &server.finish()[6].body;
-            let drafts = parse_json::<RolloutDrafts>(sent).drafts;
+            let drafts = parse_json::<RolloutDrafts>(sent).with_all_bodies().drafts;
             assert!(sent.contains(RULES) && drafts.iter().all(|draft| draft.body == one.body), "{sent}");
             let waves: Vec<_> = drafts.iter().map(|draft| draft.parse().unwrap().head().nodes.clone()).collect();
             assert_eq!(waves, [[world.node.node_id.clone()], [world.other.node_id.clone()]]);

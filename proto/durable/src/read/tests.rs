@@ -74,10 +74,10 @@ fn read_enforces_file_rules() {
 
 #[test]
 fn special_files_are_refused_before_opening() {
-    let rules = DirRules { mode: 0o7777, owner: Owner::Uid(0), group: None };
-    let dir = PrivateDir::open(Path::new("/dev"), rules).unwrap();
+    let owner = Owner::Uid(std::fs::metadata("/dev").unwrap().uid());
+    let dir = PrivateDir::open(Path::new("/dev"), DirRules { mode: 0o7777, owner, group: None }).unwrap();
     for special_file in ["null", "zero", "full", "tty"] {
-        let got = outcome(&dir, special_file, MAX, FileRules { mode: 0o7777, owner: Owner::Uid(0) });
+        let got = outcome(&dir, special_file, MAX, FileRules { mode: 0o7777, owner });
         assert_eq!(got, "character device", "{special_file}");
     }
 }

@@ -22,7 +22,6 @@ use lucia_worker::directory::ldap::{Ldap, LdapEntry, LdapSession, PASSWORD_FILE}
 use lucia_worker::directory::prepare::{CONFIG_DN, CONFIG_PASSWORD_FILE};
 use lucia_worker::directory::{DirectoryError, ReaderPasswords};
 
-const PROGRAMS: [&str; 2] = ["/usr/sbin/slapd", "/usr/sbin/slapadd"];
 /// Debian's `nobody`, and its group.
 const NOBODY: u32 = 65534;
 /// Maximum database size, in bytes.
