@@ -28,6 +28,9 @@ fn assert_site_opens(release: &Path, machines: &Machines) {
         machines.run("root@site$ lucia-controller doctor").assert_success();
         let _controller = machines.start_controller();
         assert_listings(release, "site.txt", &[], |command| machines.run(command));
+        // Version 0.3 listed keys in another form.
+        let keys = machines.run("root@site$ luciactl keys list").assert_success();
+        assert!(keys.contains("laptop") && !keys.contains("visitor"), "{keys}");
     }
     machines.run("root@site$ lucia-controller audit verify").assert_success();
     machines.run("root@site$ lucia-enrollment-worker once").assert_success();

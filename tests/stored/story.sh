@@ -169,7 +169,7 @@ domain = "lan.example.org"
 networks = ["10.73.0.0/24"]
 END
   bob 'exec --node edge-1 -c false --yes' || [ $? = 1 ]
-  alice 'alerts mute db-1 --for 2h'
+  alice 'alerts mute web-2 --for 2h'
   eventually on site 'luciactl alerts | grep order-failed && luciactl alerts records | grep "web-1.*current"'
 }
 
@@ -217,7 +217,7 @@ list() {
 list_commands() {
   local code
   list site root@site luciactl audit 'nodes events' nodes 'nodes show web-1' 'nodes show db-1' 'nodes history web-1' \
-    'nodes label web-1' agents updates machines orders 'keys list' 'orders script list' 'orders script show disk-usage' \
+    'nodes label web-1' agents updates machines orders 'orders script list' 'orders script show disk-usage' \
     'account owners' 'account token list' status
   for code in $(on site 'luciactl orders --json | jq -r ".drafts[] | select(.kind == \"exec\" or .kind == \"stack\") | .code"'); do
     list site root@site luciactl "orders result $code"
@@ -226,12 +226,11 @@ list_commands() {
   list owners alice@laptop luciactl 'account context list' 'account whoami' 'audit verify'
   list owners bob@laptop luciactl 'account whoami'
   list node root@web-1 lucia-node-agent status 'policy show'
-  list node root@site luciactl 'keys list'
   is_0_3 && return
-  list site root@site luciactl 'stack list' 'stack show shop' 'join-token list'
+  list site root@site luciactl 'keys list' 'stack list' 'stack show shop' 'join-token list'
   list site root@site lucia-enrollment-worker 'join-token list'
   list owners alice@laptop luciactl 'stack deploy shop --node web-1 --dry-run'
-  list node root@site luciactl 'stack show shop'
+  list node root@site luciactl 'keys list' 'stack show shop'
   list connector root@site luciactl alerts
   list edge root@edge-1 lucia-node-provision status
   list edge root@edge-2 lucia-node-contact status

@@ -25,10 +25,38 @@ const RENAMED: &[(&str, &str)] = &[
 pub(crate) type Place = (&'static str, &'static str);
 
 /// What describes the running program or its host, and not the stored data.
-const NOT_STORED: &[Place] = &[];
+const NOT_STORED: &[Place] = &[
+    ("luciactl status", "/json/0/version"),
+    ("lucia-node-agent status", "/json/0/run"),
+    ("lucia-node-agent status", "/json/0/startId"),
+    // The kinds of order that a later release adds.
+    ("luciactl agents", "/json/0/*/kinds/+"),
+    ("lucia-node-agent status", "/json/0/owners/rules/+"),
+    ("lucia-node-agent policy show", "/json/0/rules/+"),
+];
 
 /// What a later release shows differently on purpose, by the release that showed it otherwise. The changelog has each.
-const CHANGED: &[(&str, &[Place])] = &[];
+const CHANGED: &[(&str, &[Place])] = &[
+    (
+        "0.3.0",
+        &[
+            // SSH keys were ordered as whole sets.
+            ("luciactl orders --json", "/json/0/drafts/4/about"),
+            ("luciactl orders --json", "/json/0/drafts/5/about"),
+            ("luciactl orders --json", "/json/0/drafts/6/about"),
+            // `ended` became `done` or `failed`.
+            ("luciactl orders result", "/json/0/nodes/*/stage"),
+            // It did not notice that the worker or D-Bus is not running.
+            ("lucia-enrollment-worker status", "/status"),
+            ("lucia-enrollment-worker status", "/json/0/ready"),
+            ("lucia-enrollment-worker status", "/json/0/problems/+"),
+            ("lucia-node-agent status", "/json/0/refusals/+"),
+            // The key has its own directory.
+            ("lucia-enrollment-worker status", "/json/0/rootKey"),
+        ],
+    ),
+    ("0.4.0", &[("luciactl keys list", "/json/0/nodes/*/hasOldAgent")]),
+];
 
 /// Runs each command of a release's file, and fails with all differences outside `exempt`.
 #[track_caller]

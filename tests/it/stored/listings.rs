@@ -31,7 +31,7 @@ pub(crate) struct Screen {
 
 impl From<Output> for Screen {
     fn from(Output { status, stdout, stderr }: Output) -> Self {
-        let [output, errors] = [stdout, stderr].map(|bytes| String::from_utf8(bytes).unwrap());
+        let [output, errors] = [stdout, stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
         Self { output, errors, status: status.code() }
     }
 }

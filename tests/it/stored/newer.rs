@@ -43,7 +43,7 @@ fn worker_refuses_a_later_ledger_and_leaves_it() {
 #[test]
 fn worker_refuses_its_other_files_of_a_later_format() {
     let machines = newest_site();
-    for name in ["ledger.head", "bundle.json", "roster.json", "orders.json"] {
+    for name in ["ledger.head", "bundle.json", "roster.json", "intents.json"] {
         let file = machines.path("site", "var/lib/lucia/worker").join(name);
         let original = fs::read(&file).unwrap();
         fs::write(&file, r#"{"schemaVersion":99,"later":{}}"#).unwrap();

@@ -18,12 +18,45 @@ use super::releases_with;
 const LOAD_DUMP: &str = r#"cd "$1"; rm controller.db*; tar -xpzf "$2" --no-same-owner
     "$3/psql" -Xq -v ON_ERROR_STOP=1 --file dump.sql "$4"; rm dump.sql"#;
 
-/// What differs in PostgreSQL, where the stored site was moved.
-const MOVED: &[Place] = &[];
+/// What the controller learns about the worker from the relay, which does not run here.
+const RELAYED: &[Place] = &[
+    ("luciactl machines", "/json/0/worker"),
+    ("luciactl status", "/json/0/maintenance"),
+    ("luciactl status", "/json/0/workerAvailable"),
+];
 /// What the worker's service changes once it runs.
-const WORKER_RUNS: &[Place] = &[];
+const WORKER_RUNS: &[Place] = &[
+    ("luciactl machines", "/json/0/worker/checkedAt"),
+    ("lucia-enrollment-worker status", "/status"),
+    ("lucia-enrollment-worker status", "/json/0/acts"),
+    ("lucia-enrollment-worker status", "/json/0/checkedAt"),
+    ("lucia-enrollment-worker status", "/json/0/problems"),
+    ("lucia-enrollment-worker status", "/json/0/ready"),
+];
 /// What docs/backup.md says that a restore changes.
-const RESTORED: &[Place] = &[];
+const RESTORED: &[Place] = &[
+    // It replaces the worker's key and CAs, and records that.
+    ("luciactl audit", "/json/+"),
+    ("luciactl nodes show", "/json/0/orders/rosterNewest"),
+    ("luciactl account owners", "/json/0/issuedAt"),
+    ("luciactl account owners", "/json/0/version"),
+    ("luciactl status", "/json/0/auditBytes"),
+    ("luciactl status", "/json/0/certificateExpiresAt"),
+    ("luciactl status", "/json/0/maintenance/status/caExpiresAt"),
+    ("lucia-enrollment-worker status", ""),
+    ("lucia-enrollment-worker audit anchors", ""),
+    ("lucia-enrollment-worker roster show", "/json/0/issuedAt"),
+    ("lucia-enrollment-worker roster show", "/json/0/sha256"),
+    ("lucia-enrollment-worker roster show", "/json/0/version"),
+    // It forgets which copy of a node called last, and ends the open order and the join tokens.
+    ("luciactl nodes show", "/json/0/holder"),
+    ("luciactl nodes show db-1", "/json/0/orders/waiting"),
+    ("luciactl orders --json", "/json/0/drafts/1"),
+    ("luciactl orders result bbae-4c2b-46ef", "/json/0/nodes/0"),
+    ("luciactl join-token list", "/json/0/plain"),
+    ("luciactl join-token list", "/json/0/tokens/*/state"),
+    ("lucia-enrollment-worker join-token list", "/json/0/*/state"),
+];
 
 #[test]
 fn nodes_keep_their_identity_orders_and_keys() {
@@ -32,6 +65,10 @@ fn nodes_keep_their_identity_orders_and_keys() {
         let _controller = machines.start_controller();
         let node = machines.start_node();
         assert_listings(&release, "node.txt", &[], |command| node.run(command));
+        let installed = fs::read_to_string(machines.path("web-1", "etc/ssh/lucia-authorized-keys/admin")).unwrap();
+        let stored = shell(r#"tar -xzOf "$1/web-1.tar.gz" etc/ssh/lucia-authorized-keys/admin"#, &[&release]);
+        let keys = |file: &str| file.split_whitespace().filter(|word| word.starts_with("AAAA")).collect::<String>();
+        assert!(!keys(&stored).is_empty() && keys(&installed) == keys(&stored), "{stored}became\n{installed}");
     }
 }
 
@@ -44,7 +81,7 @@ fn postgres_dumps_show_what_their_release_showed() {
         machines.use_postgres(&url);
         machines.run("root@site$ lucia-controller doctor").assert_success();
         let _controller = machines.start_controller();
-        assert_listings(&release, "site.txt", MOVED, |command| machines.run(command));
+        assert_listings(&release, "site.txt", RELAYED, |command| machines.run(command));
     }
 }
 
