@@ -6,6 +6,7 @@ use std::time::Duration;
 use lucia_people::api::audit::{AuditActor, AuditVia};
 use lucia_people::api::calls::{Access, CallerView, PeopleCall};
 use lucia_people::api::owner_api::RosterView;
+use lucia_people::api::states::WorkerTimeView;
 use lucia_people::api::token::{CreatedToken, TokenScope, TokensView};
 use lucia_proto::base::challenge::Challenge;
 use lucia_proto::base::digest::Digest;
@@ -235,6 +236,18 @@ fn every_row_of_both_tables_by_everyone() {
     }
     // row | no proof | a node | a frozen node | a viewer | an owner | a removed owner | a token of every scope | the operator
     expect_test::expect_file!["owners.txt"].assert_eq(&table);
+}
+
+/// Right after `retire-key`, the worker's answer is signed by a key that only the newest bundle lists.
+#[test]
+fn worker_time_comes_with_the_newest_bundle() {
+    let (site, world) = site_with_owners();
+    for version in 4..7 {
+        let bundle = world.ca.signed_bundle(version, site.at);
+        site.put_file("nodes/owner-responses/bundle.json", json::to_string(&bundle).unwrap().as_bytes());
+        let view: WorkerTimeView = call(&site, &world.alice, "GET", PeopleCall::WorkerTime.path(), "").read();
+        assert_eq!(view.bundle, Some(bundle));
+    }
 }
 
 #[test]

@@ -87,7 +87,12 @@ pub(super) fn long_poll_worker_time(state: &AppState, request: &CheckedCall<'_>)
                 break;
             }
         }
-        Ok(WorkerTimeView { answer, bundle: state.shared.parts.people.roster_view().bundle })
+        // A worker whose key was replaced a moment ago has answered with the new one.
+        let newest_bundle = |parts: &Parts| {
+            parts.people.reload_worker_files();
+            Ok(parts.people.roster_view().bundle)
+        };
+        Ok(WorkerTimeView { answer, bundle: run_blocking(&state, newest_bundle).await? })
     }))
 }
 

@@ -147,7 +147,7 @@ impl People {
         })
     }
 
-    pub(super) fn reload_worker_files(&self) {
+    pub(crate) fn reload_worker_files(&self) {
         self.reload_bundle_and_roster();
         self.reload_lists();
     }
