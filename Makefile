@@ -65,7 +65,7 @@ interop: ## run Janus's example scripts for first contact against our machines: 
 lint: ## check formatting and dependencies, and run Clippy, rustdoc and shellcheck
 	@tests/setup.sh lint
 	$(CARGO) fmt --all --check
-	shellcheck qualification/*.sh tests/*.sh docs/examples/*.sh systemd/run-provisioning-helper .ci/* debian/*.sh debian/*.p*inst debian/*.p*rm debian/add-repository debian/tests/site debian/tests/agent
+	shellcheck qualification/*.sh tests/*.sh tests/*/*.sh docs/examples/*.sh systemd/run-provisioning-helper .ci/* debian/*.sh debian/*.p*inst debian/*.p*rm debian/add-repository debian/tests/site debian/tests/agent
 	$(DENY) check bans licenses sources
 	$(CARGO) clippy --workspace --all-targets --test bench --test store-release -- -D warnings
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --workspace --lib --bin luciactl --examples --no-deps --document-private-items

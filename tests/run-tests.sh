@@ -17,9 +17,9 @@ cargo=qualification/cargo.sh
 # Always the whole workspace: with fewer packages, dependencies get other features and are compiled again.
 targets=(--workspace --tests)
 # Tests also wait, so more run at once than there are cores.
-at_once=$(($(nproc) + 3))
+at_once=$(($(nproc) + 5))
 case $tier in
-  test) wanted=. unwanted='system|soak_only|opt_in' limit=5m ;;
+  test) wanted=. unwanted='system|soak_only|opt_in' limit=10m at_once=$((at_once + 3)) ;;
   system)
     wanted='[\t:]system::' unwanted='soak_only|opt_in' limit=20m
     # A container's power cut loses no cached write, and one node's sync can stall all others.

@@ -202,7 +202,7 @@ stop_and_archive() {
   archive site "$site"
   archive laptop --exclude='.bash*' --exclude=.profile home/alice home/bob
   echo "$root" >root.sha256
-  echo $(($(date +%s) + 5)) >time
+  echo $(($(date +%s) + 5)) >./time
 }
 
 # list FILE USER@MACHINE PROGRAM COMMAND...: make.rs adds what each command shows.

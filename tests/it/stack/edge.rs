@@ -54,7 +54,7 @@ fn rows(id: &str) -> Vec<(String, Vec<u8>, u16)> {
         format!("/api/nodes/{id}/challenge?token=x"),
         "/metrics".to_owned(),
     ] {
-        rows.push((format!("{path}"), format!("GET {path} HTTP/1.1\r\nHost: c\r\n\r\n").into_bytes(), 404));
+        rows.push((path.to_owned(), format!("GET {path} HTTP/1.1\r\nHost: c\r\n\r\n").into_bytes(), 404));
     }
     // Owner calls require a proof.
     rows.push(("/api/host/nodes".to_owned(), b"GET /api/host/nodes HTTP/1.1\r\nHost: c\r\n\r\n".to_vec(), 403));

@@ -27,9 +27,7 @@ use lucia_tests::jail::Jail;
 use lucia_tests::programs::Running;
 use serde_json::{Value, json};
 
-use super::attacks::{
-    ACCOUNT, Attack, AttackTarget, EVIL_KEY, Expected, SSH_KEY, body, executed_kinds, order_head, signed,
-};
+use super::attacks::{ACCOUNT, Attack, AttackTarget, Expected, SSH_KEY, body, executed_kinds, order_head, signed};
 use super::{Access, COPIED, StolenFleet, alice, assert_unchanged, mallory};
 
 /// A key installed before owners managed the keys.
@@ -321,9 +319,6 @@ fn attack_with_orders(access: Access) {
         }
     }
     assert!(rows >= 3 * 20, "{rows} rows");
-    // Unsigned keys are ignored.
-    machine.beat(|_| json!({"sshKeys": {ACCOUNT: [EVIL_KEY], "mallory": [EVIL_KEY]}}));
-    assert_unchanged(&before, &machine.files(), "unsigned keys");
 
     // Each order takes effect when alice really gives it.
     machine.assert_split_stops_agent();

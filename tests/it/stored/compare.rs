@@ -100,7 +100,10 @@ fn find_differences(place: &str, old: &Value, new: Option<&Value>, found: &mut V
             found.extend(new.iter().skip(old.len()).map(|more| (format!("{place}/+"), format!("{more} is new"))));
         }
         _ if new == Some(old) => {}
-        _ => found.push((place.to_owned(), format!("{old} became {}", new.map_or("nothing".into(), Value::to_string)))),
+        _ => found.push((
+            place.to_owned(),
+            format!("{old} became {}", new.map_or_else(|| "nothing".into(), Value::to_string)),
+        )),
     }
 }
 

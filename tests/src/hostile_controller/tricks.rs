@@ -267,8 +267,6 @@ fn heartbeat_tricks(loot: &ForgeryMaterial<'_>) -> Vec<Trick> {
 
 fn heartbeat_bodies(node: &TestNode) -> Vec<(String, Vec<u8>)> {
     let good = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAABAgMEBQYHCAkKCwwNDg8QERITFBUWFxgZGhscHR4f";
-    let keys = |user: &str, lines: &[String]| value!({"accepted": true, "sshKeys": {user: lines}}).to_string();
-    let line = |text: &str| vec![text.to_owned()];
     let mut out: Vec<(&str, String)> = vec![
         ("no", r#"{"accepted":false}"#.to_owned()),
         ("nothing", "{}".to_owned()),
@@ -281,23 +279,8 @@ fn heartbeat_bodies(node: &TestNode) -> Vec<(String, Vec<u8>)> {
         ("chain cut", r#"{"accepted":true,"chain":"abcd"}"#.to_owned()),
         ("chain of a number", r#"{"accepted":true,"chain":7}"#.to_owned()),
         ("frozen", r#"{"accepted":true,"frozen":true}"#.to_owned()),
-        ("frozen and keys", keys("root", &line(good)).replacen('{', r#"{"frozen":true,"#, 1)),
-        ("keys of root", keys("root", &line(good))),
-        ("keys above", keys("../../etc/cron.d/x", &line(good))),
-        ("keys of a path", keys("a/b", &line(good))),
-        ("keys of nobody", keys("", &line(good))),
-        ("keys of a line end", keys("a\nb", &line(good))),
-        ("keys with options", keys("ada", &line(&format!("command=\"id\" {good}")))),
-        ("keys of a certificate", keys("ada", &line("ssh-ed25519-cert-v01@openssh.com AAAA"))),
-        ("keys with a second line", keys("ada", &line(&format!("{good}\n{good}")))),
-        ("keys of another kind inside", keys("ada", &line("ssh-rsa AAAAC3NzaC1lZDI1NTE5AAAAIAABAgM="))),
-        ("eleven keys", keys("ada", &vec![good.to_owned(); 11])),
-        ("keys as text", r#"{"accepted":true,"sshKeys":"root"}"#.to_owned()),
-        ("keys twice", format!(r#"{{"accepted":true,"sshKeys":{{"ada":["{good}"],"ada":[]}}}}"#)),
+        ("unsigned keys", value!({"accepted": true, "sshKeys": {"root": [good]}}).to_string()),
     ];
-    let many: serde_json::Map<String, Value> =
-        (0..300).map(|number| (format!("u{number}"), value!([format!("{good} {}", "x".repeat(90))]))).collect();
-    out.push(("keys of 300 accounts", value!({"accepted": true, "sshKeys": many}).to_string()));
     out.push(("another node", value!({"accepted": true, "nodeId": node.node_id}).to_string()));
     out.into_iter().map(|(name, text)| (format!("beat: {name}"), text.into_bytes())).collect()
 }

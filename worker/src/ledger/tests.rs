@@ -480,5 +480,5 @@ fn first_format_gains_no_kind_or_member() {
         message.split('`').skip(3).step_by(2).map(|name| format!("{name}\n")).collect::<String>()
     };
     let names = format!("{}\n{}", known(r#"{"kind":"later"}"#), known(r#"{"later":0}"#));
-    expect_test::expect_file!["format-1.txt"].assert_eq(&names);
+    expect_test::expect_file!["snapshots/format-1.txt"].assert_eq(&names);
 }

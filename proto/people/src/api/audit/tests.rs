@@ -113,7 +113,8 @@ fn first_format_gains_no_action_or_member() {
     let message = serde_json::from_str::<AuditEntry>(r#"{"later":0}"#).unwrap_err().to_string();
     let members = message.split('`').skip(3).step_by(2);
     let names = AuditAction::ALL.iter().map(|action| action.audit_name()).chain([""]).chain(members);
-    expect_test::expect_file!["format-1.txt"].assert_eq(&names.map(|name| format!("{name}\n")).collect::<String>());
+    expect_test::expect_file!["snapshots/format-1.txt"]
+        .assert_eq(&names.map(|name| format!("{name}\n")).collect::<String>());
 }
 
 #[test]
