@@ -35,7 +35,7 @@ pictures: ## renew the screenshots in docs/pictures, light and dark, from the de
 	$(BUILD_DEBUG)
 	@$(QUALIFICATION) demo --no-quickstart --once
 	install -m 0644 -t docs/pictures $(foreach name,waiting order,target/demo/page/$(name).png target/demo/page/$(name)-dark.png)
-	$(CARGO) test --quiet --workspace --test it a_laptop_screen
+	@tests/run-tests.sh system a_laptop_screen
 	install -m 0644 -t docs/pictures $(foreach name,fleet server,target/page/$(name).png target/page/$(name)-dark.png)
 
 test: ## run the tests that need only Rust and a C compiler; ends with `N passed, N failed`; FILTER=name picks tests
@@ -58,9 +58,8 @@ qualify: ## install, reset, clone and break virtual machines: FIXTURE=DIR; ONLY=
 
 interop: ## run Janus's example scripts for first contact against our machines: DIR=where they are
 	@tests/setup.sh interop
-	$(BUILD_DEBUG)
 	INTEROP_DIR="$(abspath $(or $(DIR),$(error name the directory with the scripts: make interop DIR=PATH)))" \
-	  $(CARGO) test --workspace --test it opt_in::interop -- --nocapture
+	  tests/run-tests.sh opt_in opt_in::interop
 
 lint: ## check formatting and dependencies, and run Clippy, rustdoc and shellcheck
 	@tests/setup.sh lint
@@ -124,10 +123,10 @@ check-version: ## check that a tag matches Cargo.toml and debian/changelog: TAG=
 release: ## sign the packages, the image and luciactl for macOS, into target/dist; compiles nothing: URL=where it will be served KEY=FINGERPRINT
 	@debian/release.sh target/packages target/lucia-controller.tar target/macos target/dist
 
-check-release: setup ## verify target/dist, install from it on Debian 12 and 13, and upgrade to it: PREVIOUS=DIR is the previous release, or none
+check-release: ## verify target/dist, install from it on Debian 12 and 13, and upgrade to it: PREVIOUS=DIR is the previous release, or none
 	@debian/release-check.sh target/dist
 ifneq ($(PREVIOUS),none)
-	$(BUILD_DEBUG)
+	@tests/setup.sh demo
 	PREVIOUS_PACKAGES="$(abspath $(or $(PREVIOUS),$(error name the previous release's files: make check-release PREVIOUS=DIR)))" \
-	  PRESENT_PACKAGES="$(abspath target/dist)" $(CARGO) test --workspace --test it -- --nocapture guides::opt_in::
+	  PRESENT_PACKAGES="$(abspath target/dist)" tests/run-tests.sh opt_in guides::opt_in::
 endif

@@ -22,8 +22,7 @@ on_nodes() {
     debian/packages.sh from "$work/usr/bin" "$work/newer" 999.0.0 >/dev/null
   fi
   # Private mounts and one test at a time: no other node may hold on to the disk whose power is cut.
-  PRESENT_PACKAGES=$PWD/target/packages NEWER_PACKAGES=$work/newer unshare --mount \
-    qualification/cargo.sh test --workspace --test it -- --test-threads=1 --nocapture "$@"
+  PRESENT_PACKAGES=$PWD/target/packages NEWER_PACKAGES=$work/newer unshare --mount tests/run-tests.sh opt_in "$1"
 }
 
 mapfile -t architectures < <(sed -n 's/^Architecture: //p' target/packages/Packages | sort -u)
@@ -54,7 +53,7 @@ for check; do
       done
       ;;
     arm64) debian/arm64-check.sh "$work/arm64" ;;
-    lifecycle) on_nodes packages::opt_in:: --skip power:: ;;
+    lifecycle) on_nodes 'packages::opt_in::[^:]*$' ;;
     power) on_nodes packages::opt_in::power:: ;;
     rebuild)
       # Another path, time, umask and time zone, with a build root of its own and nothing cached.

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Usage: run-tests.sh test|system|all|soak [PATTERN]. Runs the tier's tests whose name matches PATTERN, and ends with
+# Usage: run-tests.sh test|system|all|soak|opt_in [PATTERN]. Runs the tier's tests whose name matches PATTERN, and ends with
 # `N passed, N failed`. It exits with 1 if a test failed, and with 2 if none could run.
 #
 # Each test gets a process of its own, since many set a umask or a limit, or hold a lock that a neighbor's fork would
@@ -16,10 +16,10 @@ pattern=${2:-}
 cargo=qualification/cargo.sh
 # Always the whole workspace: with fewer packages, dependencies get other features and are compiled again.
 targets=(--workspace --tests)
-# Tests also wait, so more run at once than there are cores.
+# Tests also wait, so more run at once than there are cores; the most where none boots a machine or a browser.
 at_once=$(($(nproc) + 5))
 case $tier in
-  test) wanted=. unwanted='system|soak_only|opt_in' limit=10m at_once=$((at_once + 3)) ;;
+  test) wanted=. unwanted='system|soak_only|opt_in' limit=10m at_once=$(($(nproc) + 8)) ;;
   system)
     wanted='[\t:]system::' unwanted='soak_only|opt_in' limit=20m
     # A container's power cut loses no cached write, and one node's sync can stall all others.
@@ -30,7 +30,8 @@ case $tier in
     wanted=. unwanted=opt_in limit=3h targets+=(--test bench)
     export LUCIA_SOAK=1
     ;;
-  *) echo 'usage: run-tests.sh test|system|all|soak [PATTERN]' >&2 && exit 64 ;;
+  opt_in) wanted='[\t:]opt_in::' unwanted=soak_only limit=3h at_once=1 ;;
+  *) echo 'usage: run-tests.sh test|system|all|soak|opt_in [PATTERN]' >&2 && exit 64 ;;
 esac
 
 # Tests make many small files, and their crashes are simulated, so they gain nothing from a disk. Use memory if there is room.
@@ -40,13 +41,21 @@ if [ -z "${TMPDIR:-}" ] && [ -w /dev/shm ] && ! findmnt -no OPTIONS /dev/shm | g
 fi
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
+mkdir -p target
 log=$PWD/target/$tier.log
 
 # This also builds the programs that the tests start.
 $cargo test "${targets[@]}" --no-run --message-format json-render-diagnostics >"$work/built" || exit 2
-if [ "$tier" = system ] || [ "$tier" = soak ]; then
+if [ "$tier" = test ]; then
+  # A test that needs one of these must fail on every machine, and not only on a fresh one.
+  mkdir "$work/bin"
+  for tool in age age-keygen curl docker gpg ip jq openssl python3 ssh ssh-add ssh-agent ssh-keygen strace systemd-analyze; do
+    printf '#!/bin/sh\necho "%s is only for tests in a module named system" >&2\nexit 127\n' $tool | install /dev/stdin "$work/bin/$tool"
+  done
+  PATH=$work/bin:$PATH
+elif [ "$tier" != all ]; then
   "${CARGO_TARGET_DIR:-target}/debug/lucia-qualification" node-possible >/dev/null || exit 2
-  rm -rf target/test-fleets # so that each run types the README
+  trap 'rm -rf "$work" target/test-fleets' EXIT
 fi
 
 # One line for each test: its crate's directory, its binary and its name. Tests on machines are the longest, so they go first.

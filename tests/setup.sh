@@ -270,6 +270,8 @@ go_tools() {
 }
 # These compile while the rest downloads and unpacks.
 go_tools &
+# After a failure, it would keep the lock.
+trap 'jobs -pr | xargs -r kill' EXIT
 node_root trixie target/node-root
 node_root bookworm target/node-root-bookworm
 if needs join-token; then PACKAGES=$PACKAGES,cloud-init node_root trixie target/node-root-cloud-init; fi

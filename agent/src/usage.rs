@@ -4,7 +4,7 @@
 
 mod detail;
 mod gpu;
-mod system;
+mod os;
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use lucia_proto::base::bounded::Text;
 use lucia_proto::base::limits::{LOAD_MAX, UPTIME_MAX};
 use lucia_proto::node::usage::UsageDetail;
 
-pub(crate) use self::system::os_version;
+pub(crate) use self::os::os_version;
 use crate::host::boot::{self, BootId};
 use crate::host::read;
 use crate::host::root::Root;
@@ -114,7 +114,7 @@ impl Sampler {
             storage_total_bytes: storage.map(|(total, _)| total),
             storage_available_bytes: storage.map(|(_, available)| available),
             cpu_percent: ticks.and_then(|ticks| ticks.busy_percent_since(former?)),
-            cpu_temperature_celsius: system::cpu_temperature_celsius(&self.root),
+            cpu_temperature_celsius: os::cpu_temperature_celsius(&self.root),
             gpu_percent: gpus.percent,
             gpu_temperature_celsius: gpus.celsius,
             boot_id: self.boot_id.clone(),

@@ -1,4 +1,4 @@
-//! Jobs between a real agent and a real controller, in paused time. Real units are in qualification/tests/jobs.
+//! Jobs between a real agent and a real controller, in paused time. Real units are in qualification/tests/it/system/jobs.
 
 use std::time::Duration;
 

@@ -42,6 +42,7 @@ mod years;
 
 mod system {
     mod alone;
+    mod backup;
     pub(crate) mod disks;
     mod failover;
     mod killed_move;

@@ -18,7 +18,8 @@ fn releases_with(file: &str) -> Vec<PathBuf> {
     let folders = fs::read_dir(STORED).unwrap().map(|entry| entry.unwrap().path());
     let mut releases: Vec<_> = folders.filter(|folder| folder.join(file).exists()).collect();
     assert!(!releases.is_empty(), "no release has {file}");
-    releases.sort();
+    let numbers = |version: &str| Vec::from_iter(version.split('.').map(|number| number.parse::<u32>().unwrap()));
+    releases.sort_by_key(|folder| numbers(folder.file_name().unwrap().to_str().unwrap()));
     releases
 }
 
@@ -49,7 +50,7 @@ fn tar_backups_open_below_setgid_directories() {
     for release in releases_with("site.txt") {
         let machines = Machines::new(&release, &built_programs());
         let (state, worker) = (machines.path("site", CONTROLLER_STATE), machines.path("site", "var/lib/lucia/worker"));
-        shell(r#"mkdir -p "$1/nodes" "$2"; chmod 2750 "$1" "$1/nodes""#, &[&state, &worker]);
+        shell(r#"mkdir -p "$1/nodes" "$2"; chmod 750 "$1" "$1/nodes""#, &[&state, &worker]);
         machines.unpack_site();
         // Which directories inherit it depends on the user and on the version of tar.
         shell(r#"find "$1" -type d -exec chmod g+s {} +"#, &[&machines.path("site", "")]);

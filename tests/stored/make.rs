@@ -26,7 +26,7 @@ use crate::machines::{CONTROLLER_STATE, Machines, STORED, built_programs, shell}
 /// The first gets the controller's address.
 const MACHINES: [&str; 8] = ["site", "laptop", "web-1", "web-2", "old-1", "new-1", "edge-1", "edge-2"];
 const UNPACK_PROGRAMS: &str = r#"for package in "$1"/*.deb; do dpkg-deb --extract "$package" "$2"; done
-    cp "$2/usr/lib/lucia/package/lucia-node-agent" "$2/usr/bin/agent"; mv "$2/usr/bin/agent" "$2/usr/bin/lucia-node-agent"
+    cp --remove-destination "$2/usr/lib/lucia/package/lucia-node-agent" "$2/usr/bin"
     dpkg-deb --field "$1"/luciactl_*_"$(dpkg --print-architecture)".deb Version"#;
 /// Only the newest clients know the commands that pg_dump adds to guard psql.
 const DUMP: &str = r#"cd "$1"; rm controller.db*

@@ -103,7 +103,7 @@ fn defined_types(items: &[syn::Item]) -> Vec<String> {
     items.iter().flat_map(of_item).collect()
 }
 
-/// Returns the folder or file that a source file is compiled with: `agent/src`, `tests/it`, `worker/tests/cli.rs`.
+/// Returns the folder or file that a source file is compiled with: `agent/src`, `tests/it`, `agent/contact/tests/cli.rs`.
 fn crate_of(path: &str) -> String {
     let parts: Vec<&str> = path.split('/').collect();
     let last = match parts.iter().position(|part| *part == "src") {

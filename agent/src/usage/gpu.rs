@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use lucia_proto::base::limits::GPUS_MAX;
 
-use super::system::{chip_temperature, find_sensor_dirs, hottest};
+use super::os::{chip_temperature, find_sensor_dirs, hottest};
 use crate::host::read;
 use crate::host::root::Root;
 use crate::runtime::nvidia::GpuUsage;

@@ -1,4 +1,4 @@
-//! The disks of machines on which the README was typed. One test types it, and each story boots a copy.
+//! The disks of machines on which the README was typed. It is typed once for each suite and size of fleet, and each story boots a copy.
 
 use std::fs::{self, File};
 use std::path::Path;

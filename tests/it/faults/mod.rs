@@ -1,7 +1,6 @@
 //! Fault injection: crashes, full and failing disks, wrong clocks, long sleeps, damaged files and races. `points` is
 //! the registry of crash points, and `walk` crashes at each of them.
 
-mod backup;
 mod damage;
 mod jobs;
 mod lapse;

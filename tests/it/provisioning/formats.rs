@@ -102,36 +102,6 @@ fn no_claim_may_appear_twice() {
 }
 
 #[test]
-fn csr_may_ask_only_for_the_identity() {
-    let dir = key_files();
-    let request =
-        |options: &str| sh(dir.path(), &format!("openssl req -new -key rsa.key -subj /CN={IDENTITY} {options}"));
-    let check = |text: &str| csr::check(text, &IDENTITY.parse().unwrap());
-    assert_eq!(check(&request("")), Ok(fs::read_to_string(dir.path().join("rsa.pub")).unwrap()));
-    assert!(check(&request(&format!("-addext subjectAltName=DNS:{IDENTITY}"))).is_ok());
-    sh(dir.path(), "openssl genrsa -out short.key 1024");
-    let mut forged = pem::decode_one(&request(""), "CERTIFICATE REQUEST", 8192).unwrap();
-    *forged.last_mut().unwrap() ^= 1;
-    for (text, expected) in [
-        ("not PEM".to_owned(), CsrError::Form),
-        (request("").repeat(2), CsrError::Form),
-        (pem::encode(&forged, "CERTIFICATE REQUEST"), CsrError::Signature),
-        (request("-key short.key"), CsrError::Signature),
-        (request("-sha1"), CsrError::Signature),
-        (request("-subj /CN=edge-2.example.org"), CsrError::Subject),
-        (request("-subj /CN=EDGE-1.example.org"), CsrError::Subject),
-        (request(&format!("-subj /CN={IDENTITY}/CN=a.privileged.choria")), CsrError::Subject),
-        (request(&format!("-subj /CN={IDENTITY}/O=admins")), CsrError::Subject),
-        (request(&format!("-addext subjectAltName=DNS:{IDENTITY},DNS:a.choria")), CsrError::Attributes),
-        (request("-addext subjectAltName=IP:192.0.2.1"), CsrError::Attributes),
-        (request("-addext subjectAltName=email:a@example.org"), CsrError::Attributes),
-        (request("-addext basicConstraints=CA:TRUE"), CsrError::Attributes),
-    ] {
-        assert_eq!(check(&text), Err(expected), "{text}");
-    }
-}
-
-#[test]
 fn deny_list_adds_to_the_defaults_unless_replaced() {
     let patterns = ["/^db-/".to_owned(), "ADMIN".to_owned()];
     let names = ["a.privileged.mcollective", "a.CHORIA", "db-1.example.org", "x-admin-1", "old-db-1", "a.choria.org"];
@@ -277,5 +247,35 @@ mod system {
         lines.read_to_string(&mut decrypted).unwrap();
         assert!(go.wait().unwrap().success());
         assert_eq!(decrypted, key);
+    }
+
+    #[test]
+    fn csr_may_ask_only_for_the_identity() {
+        let dir = key_files();
+        let request =
+            |options: &str| sh(dir.path(), &format!("openssl req -new -key rsa.key -subj /CN={IDENTITY} {options}"));
+        let check = |text: &str| csr::check(text, &IDENTITY.parse().unwrap());
+        assert_eq!(check(&request("")), Ok(fs::read_to_string(dir.path().join("rsa.pub")).unwrap()));
+        assert!(check(&request(&format!("-addext subjectAltName=DNS:{IDENTITY}"))).is_ok());
+        sh(dir.path(), "openssl genrsa -out short.key 1024");
+        let mut forged = pem::decode_one(&request(""), "CERTIFICATE REQUEST", 8192).unwrap();
+        *forged.last_mut().unwrap() ^= 1;
+        for (text, expected) in [
+            ("not PEM".to_owned(), CsrError::Form),
+            (request("").repeat(2), CsrError::Form),
+            (pem::encode(&forged, "CERTIFICATE REQUEST"), CsrError::Signature),
+            (request("-key short.key"), CsrError::Signature),
+            (request("-sha1"), CsrError::Signature),
+            (request("-subj /CN=edge-2.example.org"), CsrError::Subject),
+            (request("-subj /CN=EDGE-1.example.org"), CsrError::Subject),
+            (request(&format!("-subj /CN={IDENTITY}/CN=a.privileged.choria")), CsrError::Subject),
+            (request(&format!("-subj /CN={IDENTITY}/O=admins")), CsrError::Subject),
+            (request(&format!("-addext subjectAltName=DNS:{IDENTITY},DNS:a.choria")), CsrError::Attributes),
+            (request("-addext subjectAltName=IP:192.0.2.1"), CsrError::Attributes),
+            (request("-addext subjectAltName=email:a@example.org"), CsrError::Attributes),
+            (request("-addext basicConstraints=CA:TRUE"), CsrError::Attributes),
+        ] {
+            assert_eq!(check(&text), Err(expected), "{text}");
+        }
     }
 }

@@ -25,47 +25,6 @@ fn assert_has_certificate(site: &Site, machine: &Machine) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn shell_helper_signs_the_machines_request() {
-    let site = Site::with_certificates();
-    let machine = site.node(1).await;
-    assert_has_certificate(&site, &machine);
-    let [input] = &site.helper_inputs()[..] else { panic!("{:?}", site.helper_inputs()) };
-    assert!(input.as_object().unwrap().keys().eq(["csr", "ed25519_pubkey", "identity", "inventory", "jwt"]));
-    assert_eq!(input["jwt"], json!({"purpose": "choria_provisioning", "ou": "choria", "extensions": {"site": "lab"}}));
-    assert_eq!((&input["identity"], &input["ed25519_pubkey"]), (&json!("edge-1.example.org"), &Value::Null));
-    assert!(input["csr"]["ssldir"].as_str().unwrap().ends_with("/credentials/current"));
-    let inventory: Value = serde_json::from_str(input["inventory"].as_str().unwrap()).unwrap();
-    assert!(inventory["facts"]["interfaces"].is_array() && inventory["agents"].is_array());
-}
-
-#[tokio::test(start_paused = true)]
-async fn helpers_own_key_arrives_and_wrong_certificates_are_refused() {
-    let site = Site::with_certificates();
-    site.set_helper(&own_key_helper("edge-1.example.org", true));
-    let machine = site.node(1).await;
-    assert_has_certificate(&site, &machine);
-    let secret = fs::read_to_string(site.world.path("site/own.key")).unwrap().lines().nth(10).unwrap().to_owned();
-    let stored = ["controller", "worker"].into_iter().flat_map(|dir| read_all_files(&site.world.path(dir)));
-    assert!(!String::from_utf8_lossy(&stored.flatten().collect::<Vec<_>>()).contains(&secret));
-
-    let before = read_all_files(&machine.path("/credentials/current"));
-    let expired = r#"jq -r .csr.csr input | openssl x509 -req -CA ca.pem -CAkey ca.key -days 0 -out old.pem 2>/dev/null
-        jq -n --rawfile certificate old.pem --rawfile ca ca.pem '{$certificate, $ca}'"#;
-    for helper in [
-        own_key_helper("edge-2.example.org", true),
-        own_key_helper("edge-1.example.org -addext subjectAltName=DNS:edge-2.example.org", true),
-        own_key_helper("edge-1.example.org", false),
-        expired.to_owned(),
-        ACCEPT.to_owned(),
-    ] {
-        site.set_helper(&helper);
-        let error = machine.renew_credentials(true).await.unwrap_err().to_string();
-        assert!(error.contains(if helper == ACCEPT { "no certificate" } else { "refused the certificate" }), "{error}");
-        assert_eq!(read_all_files(&machine.path("/credentials/current")), before);
-    }
-}
-
-#[tokio::test(start_paused = true)]
 async fn failing_or_deferring_helper_spends_no_use() {
     let site = Site::with_server_jwts(1);
     let machine = site.machine(1);
@@ -193,11 +152,62 @@ async fn abandoned_runs_count_against_the_hourly_limit() {
     assert!(machine.renew_credentials(true).await.is_err() && site.helper_inputs().len() == 20);
 }
 
-#[tokio::test(start_paused = true)]
-async fn refused_token_is_not_saved() {
-    let site = Site::with_certificates();
-    let mut machine = site.machine(1);
-    machine.join_provisioned("a.b.c").await.unwrap_err();
-    site.approve(&mut machine, "edge-1", None).await;
-    assert_eq!(machine.renew_credentials(false).await.unwrap(), Renewed);
+mod system {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn helpers_own_key_arrives_and_wrong_certificates_are_refused() {
+        let site = Site::with_certificates();
+        site.set_helper(&own_key_helper("edge-1.example.org", true));
+        let machine = site.node(1).await;
+        assert_has_certificate(&site, &machine);
+        let secret = fs::read_to_string(site.world.path("site/own.key")).unwrap().lines().nth(10).unwrap().to_owned();
+        let stored = ["controller", "worker"].into_iter().flat_map(|dir| read_all_files(&site.world.path(dir)));
+        assert!(!String::from_utf8_lossy(&stored.flatten().collect::<Vec<_>>()).contains(&secret));
+
+        let before = read_all_files(&machine.path("/credentials/current"));
+        let expired = r#"jq -r .csr.csr input | openssl x509 -req -CA ca.pem -CAkey ca.key -days 0 -out old.pem 2>/dev/null
+            jq -n --rawfile certificate old.pem --rawfile ca ca.pem '{$certificate, $ca}'"#;
+        for helper in [
+            own_key_helper("edge-2.example.org", true),
+            own_key_helper("edge-1.example.org -addext subjectAltName=DNS:edge-2.example.org", true),
+            own_key_helper("edge-1.example.org", false),
+            expired.to_owned(),
+            ACCEPT.to_owned(),
+        ] {
+            site.set_helper(&helper);
+            let error = machine.renew_credentials(true).await.unwrap_err().to_string();
+            assert!(
+                error.contains(if helper == ACCEPT { "no certificate" } else { "refused the certificate" }),
+                "{error}"
+            );
+            assert_eq!(read_all_files(&machine.path("/credentials/current")), before);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn refused_token_is_not_saved() {
+        let site = Site::with_certificates();
+        let mut machine = site.machine(1);
+        machine.join_provisioned("a.b.c").await.unwrap_err();
+        site.approve(&mut machine, "edge-1", None).await;
+        assert_eq!(machine.renew_credentials(false).await.unwrap(), Renewed);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn shell_helper_signs_the_machines_request() {
+        let site = Site::with_certificates();
+        let machine = site.node(1).await;
+        assert_has_certificate(&site, &machine);
+        let [input] = &site.helper_inputs()[..] else { panic!("{:?}", site.helper_inputs()) };
+        assert!(input.as_object().unwrap().keys().eq(["csr", "ed25519_pubkey", "identity", "inventory", "jwt"]));
+        assert_eq!(
+            input["jwt"],
+            json!({"purpose": "choria_provisioning", "ou": "choria", "extensions": {"site": "lab"}})
+        );
+        assert_eq!((&input["identity"], &input["ed25519_pubkey"]), (&json!("edge-1.example.org"), &Value::Null));
+        assert!(input["csr"]["ssldir"].as_str().unwrap().ends_with("/credentials/current"));
+        let inventory: Value = serde_json::from_str(input["inventory"].as_str().unwrap()).unwrap();
+        assert!(inventory["facts"]["interfaces"].is_array() && inventory["agents"].is_array());
+    }
 }

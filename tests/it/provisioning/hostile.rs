@@ -110,29 +110,6 @@ fn hostile_tokens(rsa: &str, rsa_public: &str, now: u64) -> Vec<(String, ClaimRe
     kinds.into_iter().flat_map(|(tokens, reason)| tokens.into_iter().map(move |token| (token, reason))).collect()
 }
 
-#[tokio::test(start_paused = true)]
-async fn hostile_tokens_get_one_refusal_and_no_helper() {
-    let site = Site::with_server_jwts(5);
-    let (world, dir) = (&site.world, site.world.path("site"));
-    let rsa = sh(&dir, "openssl genrsa 2048 | tee rsa.key");
-    let rsa_public = sh(&dir, "openssl pkey -in rsa.key -pubout");
-    site.trust_issuer(201, IssuerKey::from_file_text(&rsa_public).unwrap(), 1);
-    let (machine, tokens, mut errors) =
-        (site.machine(1), hostile_tokens(&rsa, &rsa_public, world.now().secs()), Vec::new());
-    assert!(tokens.len() >= 40);
-    for (token, reason) in tokens {
-        sleep(Duration::from_secs(2)).await;
-        errors.push(machine.join_provisioned(&token).await.expect_err(&token).to_string());
-        assert_eq!(world.controller().join_tokens.view().refusals[0].reason, reason, "{token}");
-    }
-    errors.push(Machine::running(world, 2, "db-1").join_provisioned(&site.token).await.unwrap_err().to_string());
-    errors.dedup();
-    assert_eq!((errors.len(), site.helper_inputs().len(), world.journal().machines.len()), (1, 0, 0), "{errors:?}");
-
-    let by_rsa = SigningKey::parse(&rsa).unwrap().sign_jwt(&json!({"sub": "choria_provisioning"})).unwrap();
-    machine.join_provisioned(&by_rsa).await.unwrap();
-}
-
 fn recorded_requests(world: &World) -> Vec<SignedRequest> {
     let bodies =
         world.seen().into_iter().filter(|seen| seen.call == Endpoint::Provision).filter_map(|seen| seen.request.body);
@@ -185,47 +162,6 @@ async fn controller_gains_nothing_from_recorded_messages() {
     for secret in [&site.token, &credential(&machine, "server.jwt"), &credential(&machine, "server.seed")] {
         assert!(!everything.contains(&secret[secret.len() - 40..]));
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn response_works_once() {
-    for site in [Site::with_server_jwts(1), Site::with_certificates()] {
-        let victim = site.node(1).await.key().public().clone();
-        let requests = recorded_requests(&site.world);
-        // The response again, both before and after its machine has another challenge.
-        for request in [&requests[1], &requests[0], &requests[1]] {
-            assert_eq!(ask_worker(&site.world, &victim, request.clone()).unwrap().verdict, None);
-        }
-        assert_eq!(site.helper_inputs().len(), 1);
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn machine_that_is_not_a_node_gets_no_certificate() {
-    let site = Site::with_certificates();
-    site.world.back_up_controller().await;
-    let mut machine = site.machine(1);
-    site.approve(&mut machine, "edge-1", None).await;
-    site.world.restore_controller().await;
-    site.world.accept_journal();
-
-    let (root, name) = (Root::at(&machine.path("/")), &"edge-1".parse().unwrap());
-    let attempt = Provisioning {
-        client: &mut machine.client(&Arc::new(machine.key())),
-        state: &StateDir::open(&root).unwrap(),
-        token: None,
-        trusted: &site.world.ca().root(),
-        name,
-        inventory: &lucia_tests::sim::inventory().unwrap(),
-        store: ProvisionProgram::find(&root, &machine.id(), name),
-        is_joining: true,
-    }
-    .attempt()
-    .await;
-    assert!(
-        matches!(&attempt, Err(AttemptError::Call(error)) if error.code() == Some(Code::JoinTokenRefused)),
-        "{attempt:?}"
-    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -336,5 +272,73 @@ fn messages_match_their_vectors() {
     ] {
         let path = format!("{}/vectors/provisioning-v1/{name}", env!("CARGO_MANIFEST_DIR"));
         assert_eq!(fs::read_to_string(path).unwrap().trim_end(), text.unwrap(), "{name}");
+    }
+}
+
+mod system {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn hostile_tokens_get_one_refusal_and_no_helper() {
+        let site = Site::with_server_jwts(5);
+        let (world, dir) = (&site.world, site.world.path("site"));
+        let rsa = sh(&dir, "openssl genrsa 2048 | tee rsa.key");
+        let rsa_public = sh(&dir, "openssl pkey -in rsa.key -pubout");
+        site.trust_issuer(201, IssuerKey::from_file_text(&rsa_public).unwrap(), 1);
+        let (machine, tokens, mut errors) =
+            (site.machine(1), hostile_tokens(&rsa, &rsa_public, world.now().secs()), Vec::new());
+        assert!(tokens.len() >= 40);
+        for (token, reason) in tokens {
+            sleep(Duration::from_secs(2)).await;
+            errors.push(machine.join_provisioned(&token).await.expect_err(&token).to_string());
+            assert_eq!(world.controller().join_tokens.view().refusals[0].reason, reason, "{token}");
+        }
+        errors.push(Machine::running(world, 2, "db-1").join_provisioned(&site.token).await.unwrap_err().to_string());
+        errors.dedup();
+        assert_eq!((errors.len(), site.helper_inputs().len(), world.journal().machines.len()), (1, 0, 0), "{errors:?}");
+
+        let by_rsa = SigningKey::parse(&rsa).unwrap().sign_jwt(&json!({"sub": "choria_provisioning"})).unwrap();
+        machine.join_provisioned(&by_rsa).await.unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn machine_that_is_not_a_node_gets_no_certificate() {
+        let site = Site::with_certificates();
+        site.world.back_up_controller().await;
+        let mut machine = site.machine(1);
+        site.approve(&mut machine, "edge-1", None).await;
+        site.world.restore_controller().await;
+        site.world.accept_journal();
+
+        let (root, name) = (Root::at(&machine.path("/")), &"edge-1".parse().unwrap());
+        let attempt = Provisioning {
+            client: &mut machine.client(&Arc::new(machine.key())),
+            state: &StateDir::open(&root).unwrap(),
+            token: None,
+            trusted: &site.world.ca().root(),
+            name,
+            inventory: &lucia_tests::sim::inventory().unwrap(),
+            store: ProvisionProgram::find(&root, &machine.id(), name),
+            is_joining: true,
+        }
+        .attempt()
+        .await;
+        assert!(
+            matches!(&attempt, Err(AttemptError::Call(error)) if error.code() == Some(Code::JoinTokenRefused)),
+            "{attempt:?}"
+        );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn response_works_once() {
+        for site in [Site::with_server_jwts(1), Site::with_certificates()] {
+            let victim = site.node(1).await.key().public().clone();
+            let requests = recorded_requests(&site.world);
+            // The response again, both before and after its machine has another challenge.
+            for request in [&requests[1], &requests[0], &requests[1]] {
+                assert_eq!(ask_worker(&site.world, &victim, request.clone()).unwrap().verdict, None);
+            }
+            assert_eq!(site.helper_inputs().len(), 1);
+        }
     }
 }

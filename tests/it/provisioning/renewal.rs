@@ -73,19 +73,6 @@ async fn renewal_survives_five_lost_connections() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_pki_works_without_a_provisioning_token() {
-    let site = Site::with_certificates();
-    let mut machine = site.machine(1);
-    site.approve(&mut machine, "edge-1", None).await;
-    assert_eq!(machine.renew_credentials(false).await.unwrap(), Renewed);
-    assert_eq!(site.helper_inputs()[0]["jwt"], Value::Null);
-    site.issue_server_jwts("");
-    assert!(machine.renew_credentials(true).await.unwrap_err().to_string().contains("--provisioning-token"));
-    machine.join_provisioned(&site.token).await.unwrap();
-    assert_eq!((credential(&machine, "server.jwt").is_empty(), site.world.token_uses()), (false, 0));
-}
-
-#[tokio::test(start_paused = true)]
 async fn removed_frozen_and_lapsed_nodes_get_nothing() {
     let site = Site::with_server_jwts(3);
     let (removed, mut frozen, lapsed) = (site.node(1).await, site.node(2).await, site.node(3).await);
@@ -202,5 +189,22 @@ async fn ended_join_token_vouches_for_no_new_token() {
         tokio::time::advance(age).await;
         assert!(machine.join_provisioned(&sign_as_issuer(&json!({"sub": "choria_provisioning"}))).await.is_err());
         assert_eq!(machine.renew_credentials(true).await.unwrap(), Renewed);
+    }
+}
+
+mod system {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_pki_works_without_a_provisioning_token() {
+        let site = Site::with_certificates();
+        let mut machine = site.machine(1);
+        site.approve(&mut machine, "edge-1", None).await;
+        assert_eq!(machine.renew_credentials(false).await.unwrap(), Renewed);
+        assert_eq!(site.helper_inputs()[0]["jwt"], Value::Null);
+        site.issue_server_jwts("");
+        assert!(machine.renew_credentials(true).await.unwrap_err().to_string().contains("--provisioning-token"));
+        machine.join_provisioned(&site.token).await.unwrap();
+        assert_eq!((credential(&machine, "server.jwt").is_empty(), site.world.token_uses()), (false, 0));
     }
 }

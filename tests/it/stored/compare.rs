@@ -22,7 +22,7 @@ const RENAMED: &[(&str, &str)] = &[
 ];
 
 /// A part of today's command, and a place in its output. `*` stands for any one step.
-pub(crate) type Place = (&'static str, &'static str);
+pub(crate) type Place<'a> = (&'a str, &'a str);
 
 /// What describes the running program or its host, and not the stored data.
 const NOT_STORED: &[Place] = &[
@@ -60,7 +60,7 @@ const CHANGED: &[(&str, &[Place])] = &[
 
 /// Runs each command of a release's file, and fails with all differences outside `exempt`.
 #[track_caller]
-pub(crate) fn assert_listings(release: &Path, file: &str, exempt: &[Place], run: impl Fn(&str) -> Screen) {
+pub(crate) fn assert_listings(release: &Path, file: &str, exempt: &[Place<'_>], run: impl Fn(&str) -> Screen) {
     let changed = CHANGED.iter().filter(|(version, _)| release.ends_with(version)).flat_map(|(_, places)| *places);
     let exempt: Vec<_> = NOT_STORED.iter().chain(changed).chain(exempt).collect();
     let mut report = String::new();

@@ -10,7 +10,7 @@ use lucia_tests::postgres::{PostgresServer, installed_programs};
 use lucia_tests::programs::Scratch;
 
 use super::compare::{Place, assert_listings};
-use super::listings::{Command, Screen};
+use super::listings::{self, Command, Screen};
 use super::machines::{CONTROLLER_STATE, Machines, built_programs, compile_preload, shell, wait_until};
 use super::newer::{assert_refused_as_newer, later_line};
 use super::releases_with;
@@ -52,7 +52,6 @@ const RESTORED: &[Place] = &[
     ("luciactl nodes show", "/json/0/holder"),
     ("luciactl nodes show db-1", "/json/0/orders/waiting"),
     ("luciactl orders --json", "/json/0/drafts/1"),
-    ("luciactl orders result bbae-4c2b-46ef", "/json/0/nodes/0"),
     ("luciactl join-token list", "/json/0/plain"),
     ("luciactl join-token list", "/json/0/tokens/*/state"),
     ("lucia-enrollment-worker join-token list", "/json/0/*/state"),
@@ -113,7 +112,7 @@ impl NewHost {
         self.node.exec(&["sh", "-ec", &format!("cd /root/stored; {script}")]).unwrap().into()
     }
 
-    fn assert_site_listings(&self, release: &Path, exempt: &[Place]) {
+    fn assert_site_listings(&self, release: &Path, exempt: &[Place<'_>]) {
         let is_up = wait_until(|| self.shell("luciactl status").status == Some(0));
         assert!(is_up, "{}", self.shell("journalctl -n 40").output);
         let run = |command: &str| self.shell(&Command::parse(command).unwrap().words.join(" "));
@@ -139,7 +138,12 @@ fn backups_restore_on_a_new_host() {
         let restore =
             "lucia-enrollment-worker restore backup.tar.age --key recovery.key --root-sha256 $(cat root.sha256)";
         host.shell(&format!("echo yes | {restore}")).assert_success();
-        host.assert_site_listings(&release, &[WORKER_RUNS, RESTORED].concat());
+        let listings = listings::read(&release.join("site.txt"));
+        let is_open = |(command, screen): &&(String, Screen)| {
+            command.contains("orders result") && screen.output.contains(r#""stage":"waiting""#)
+        };
+        let (open_order, _) = listings.iter().find(is_open).unwrap();
+        host.assert_site_listings(&release, &[WORKER_RUNS, RESTORED, &[(open_order, "/json/0/nodes/0")]].concat());
     }
 }
 

@@ -333,140 +333,128 @@ async fn backup_for_the_old_key_outlasts_a_new_key() {
     operator.run("worker backup now; worker backup now; restore $(cat old) --check").unwrap();
 }
 
-mod system {
-    use super::*;
-
-    #[tokio::test]
-    async fn full_or_missing_directory_fails_and_is_reported() {
-        enter_private_mounts().unwrap();
-        let RunningSite { services: _services, site, .. } = start_site("backup-full").await;
-        let operator = Operator::set_up(&site).unwrap();
-        let is_reported =
-            format!("{}/luciactl --socket controller.sock status | grep 'backup failed'", site.bin.display());
-        for (fault, repair, reason) in [
-            ("mv backups away", "mv away backups", "is mounted"),
-            (
-                concat!(
-                    "sed -i s,etc/root,worker/ca/root, etc/controller.toml; cp '",
-                    env!("CARGO_MANIFEST_DIR"),
-                    "/vectors/certificates-v1/root.pem' etc"
-                ),
-                "cp worker/ca/root.pem etc",
-                "worker belongs to another fleet",
+#[tokio::test]
+async fn full_or_missing_directory_fails_and_is_reported() {
+    enter_private_mounts().unwrap();
+    let RunningSite { services: _services, site, .. } = start_site("backup-full").await;
+    let operator = Operator::set_up(&site).unwrap();
+    let is_reported = format!("{}/luciactl --socket controller.sock status | grep 'backup failed'", site.bin.display());
+    for (fault, repair, reason) in [
+        ("mv backups away", "mv away backups", "is mounted"),
+        (
+            concat!(
+                "sed -i s,etc/root,worker/ca/root, etc/controller.toml; cp '",
+                env!("CARGO_MANIFEST_DIR"),
+                "/vectors/certificates-v1/root.pem' etc"
             ),
-            ("seq -f worker/ca/.x%g 2000 | xargs touch", "rm worker/ca/.x*", "more than 1024 files"),
-            (
-                "printf = | dd of=worker/ledger.jsonl conv=notrunc",
-                "printf { | dd of=worker/ledger.jsonl conv=notrunc",
-                "ledger",
-            ),
-            (
-                "mount -t tmpfs -o size=1m,mode=700 disk backups; worker backup now; ! cat /dev/zero >backups/full",
-                "rm backups/full",
-                "space",
-            ),
-        ] {
-            operator.run(fault).unwrap();
-            let list = || operator.run("cat */*.age | sha256sum; ls -A away backups || true").unwrap();
-            let before = list();
-            assert_fails(&operator, "worker backup now", reason);
-            assert_eq!(list(), before);
-            eventually(&operator, &is_reported);
-            operator.run(&format!("{repair}; worker backup now --if-due | grep Wrote")).unwrap();
-            eventually(&operator, &format!("! {is_reported}"));
-        }
-        let metrics = read_metrics(&site);
-        assert!(
-            metrics.contains("backup_failed 0") && metrics.contains("backup_success_timestamp_seconds 1"),
-            "{metrics}"
-        );
-        assert!(metrics.contains("ca_expiry_timestamp_seconds{ca=\"issuing\"} 1"), "{metrics}");
-        assert_fails(&operator, "echo AGE-SECRET-KEY-1 | worker backup setup --to backups", "not the recovery key");
-        assert_fails(&operator, "worker backup setup --to elsewhere --recipient age1mistyped", "nothing was set up");
-        operator.run("worker backup now | grep /backups/").unwrap();
-        operator
-            .run("worker backup setup --to backups --recipient $(age-keygen -y recovery.key); umount backups")
-            .unwrap();
-        assert_fails(&operator, "worker backup now", "not mounted");
+            "cp worker/ca/root.pem etc",
+            "worker belongs to another fleet",
+        ),
+        ("seq -f worker/ca/.x%g 2000 | xargs touch", "rm worker/ca/.x*", "more than 1024 files"),
+        (
+            "printf = | dd of=worker/ledger.jsonl conv=notrunc",
+            "printf { | dd of=worker/ledger.jsonl conv=notrunc",
+            "ledger",
+        ),
+        (
+            "mount -t tmpfs -o size=1m,mode=700 disk backups; worker backup now; ! cat /dev/zero >backups/full",
+            "rm backups/full",
+            "space",
+        ),
+    ] {
+        operator.run(fault).unwrap();
+        let list = || operator.run("cat */*.age | sha256sum; ls -A away backups || true").unwrap();
+        let before = list();
+        assert_fails(&operator, "worker backup now", reason);
+        assert_eq!(list(), before);
+        eventually(&operator, &is_reported);
+        operator.run(&format!("{repair}; worker backup now --if-due | grep Wrote")).unwrap();
+        eventually(&operator, &format!("! {is_reported}"));
     }
+    let metrics = read_metrics(&site);
+    assert!(metrics.contains("backup_failed 0") && metrics.contains("backup_success_timestamp_seconds 1"), "{metrics}");
+    assert!(metrics.contains("ca_expiry_timestamp_seconds{ca=\"issuing\"} 1"), "{metrics}");
+    assert_fails(&operator, "echo AGE-SECRET-KEY-1 | worker backup setup --to backups", "not the recovery key");
+    assert_fails(&operator, "worker backup setup --to elsewhere --recipient age1mistyped", "nothing was set up");
+    operator.run("worker backup now | grep /backups/").unwrap();
+    operator.run("worker backup setup --to backups --recipient $(age-keygen -y recovery.key); umount backups").unwrap();
+    assert_fails(&operator, "worker backup now", "not mounted");
+}
 
-    #[tokio::test]
-    async fn backup_moves_between_sqlite_and_postgres() {
-        let RunningSite { services, site, mut node, .. } = start_site("backup-postgres").await;
-        let (operator, database) = (Operator::set_up(&site).unwrap(), PostgresServer::create().unwrap());
-        drop(services);
-        let store = format!("printf '[store]\\nname = \"a\"\\nurl = \"{}\"\\n' >>etc/controller.toml", database.url());
-        operator.run("cp -rp etc saved").unwrap();
-        operator.wipe_host().unwrap();
-        operator.run(&format!("cp -p saved/* etc; {store}; echo yes | restore $(newest); worker backup now")).unwrap();
-        assert_eq!(database.rows("machines").unwrap().len(), 1);
-        operator.wipe_host().unwrap();
-        operator.run("cp -p saved/* etc; echo yes | restore $(newest)").unwrap();
-        let _services = site.up().await.unwrap();
-        assert_heartbeat_is_accepted(&mut node).await;
+#[tokio::test]
+async fn backup_moves_between_sqlite_and_postgres() {
+    let RunningSite { services, site, mut node, .. } = start_site("backup-postgres").await;
+    let (operator, database) = (Operator::set_up(&site).unwrap(), PostgresServer::create().unwrap());
+    drop(services);
+    let store = format!("printf '[store]\\nname = \"a\"\\nurl = \"{}\"\\n' >>etc/controller.toml", database.url());
+    operator.run("cp -rp etc saved").unwrap();
+    operator.wipe_host().unwrap();
+    operator.run(&format!("cp -p saved/* etc; {store}; echo yes | restore $(newest); worker backup now")).unwrap();
+    assert_eq!(database.rows("machines").unwrap().len(), 1);
+    operator.wipe_host().unwrap();
+    operator.run("cp -p saved/* etc; echo yes | restore $(newest)").unwrap();
+    let _services = site.up().await.unwrap();
+    assert_heartbeat_is_accepted(&mut node).await;
+}
+
+#[tokio::test]
+async fn doctor_names_each_problem_and_changes_nothing() {
+    enter_private_mounts().unwrap();
+    let RunningSite { services, site, .. } = start_site("doctor").await;
+    let operator = Operator::set_up(&site).unwrap();
+    let assert_found = |options: &str, check: &str, hint: &str| {
+        let (failed, problems) = diagnose(&operator, options);
+        assert!(failed.iter().any(|name| name == check) && problems.contains(hint), "{check}, {hint}: {problems}");
+    };
+    eventually(&operator, "worker doctor --root-key worker/ca/root.key");
+    assert_found("--root-key worker/worker.key", "root key", "not this fleet's");
+    for (fault, check, hint, repair) in [
+        ("mv etc/backup.toml .", "backups", "backup setup", "mv backup.toml etc"),
+        ("rm backups/*", "backups", "is gone", "worker backup now"),
+        (AGE_THE_BACKUP, "backups", "no backup has run since", "worker backup now"),
+        ("chmod g+w etc/backup.toml", "backups", "backup.toml", "chmod g-w etc/backup.toml"),
+        ("chmod g+w etc/worker.toml", "permissions", "chmod go-w", "chmod go-w etc/worker.toml"),
+        ("chmod g+rx controller/tls", "permissions", "chmod go=", "chmod go= controller/tls"),
+        (
+            "mount -t tmpfs -o size=1m,mode=700 disk backups; worker backup now; ! cat /dev/zero >backups/full",
+            "disks",
+            "make room",
+            "umount backups; worker backup now",
+        ),
+        ("mount -t tmpfs -o nr_inodes=1,mode=700 disk backups", "disks", "inodes", "umount backups"),
+        ("mv controller/tls/endpoint.pem .", "controller", "no TLS certificate", "mv endpoint.pem controller/tls"),
+        ("echo restore >etc/recovery-in-progress", "worker", "run it again", "rm etc/recovery-in-progress"),
+    ] {
+        operator.run(fault).unwrap();
+        assert_found("", check, hint);
+        operator.run(repair).unwrap();
+        eventually(&operator, "worker doctor");
     }
-
-    #[tokio::test]
-    async fn doctor_names_each_problem_and_changes_nothing() {
-        enter_private_mounts().unwrap();
-        let RunningSite { services, site, .. } = start_site("doctor").await;
-        let operator = Operator::set_up(&site).unwrap();
-        let assert_found = |options: &str, check: &str, hint: &str| {
-            let (failed, problems) = diagnose(&operator, options);
-            assert!(failed.iter().any(|name| name == check) && problems.contains(hint), "{check}, {hint}: {problems}");
-        };
-        eventually(&operator, "worker doctor --root-key worker/ca/root.key");
-        assert_found("--root-key worker/worker.key", "root key", "not this fleet's");
-        for (fault, check, hint, repair) in [
-            ("mv etc/backup.toml .", "backups", "backup setup", "mv backup.toml etc"),
-            ("rm backups/*", "backups", "is gone", "worker backup now"),
-            (AGE_THE_BACKUP, "backups", "no backup has run since", "worker backup now"),
-            ("chmod g+w etc/backup.toml", "backups", "backup.toml", "chmod g-w etc/backup.toml"),
-            ("chmod g+w etc/worker.toml", "permissions", "chmod go-w", "chmod go-w etc/worker.toml"),
-            ("chmod g+rx controller/tls", "permissions", "chmod go=", "chmod go= controller/tls"),
-            (
-                "mount -t tmpfs -o size=1m,mode=700 disk backups; worker backup now; ! cat /dev/zero >backups/full",
-                "disks",
-                "make room",
-                "umount backups; worker backup now",
-            ),
-            ("mount -t tmpfs -o nr_inodes=1,mode=700 disk backups", "disks", "inodes", "umount backups"),
-            ("mv controller/tls/endpoint.pem .", "controller", "no TLS certificate", "mv endpoint.pem controller/tls"),
-            ("echo restore >etc/recovery-in-progress", "worker", "run it again", "rm etc/recovery-in-progress"),
-        ] {
-            operator.run(fault).unwrap();
-            assert_found("", check, hint);
-            operator.run(repair).unwrap();
-            eventually(&operator, "worker doctor");
-        }
-        site.ctl(&["alerts", "connect", &"ab".repeat(32)]).unwrap();
-        assert_found("", "connector", "status lucia-connector");
-        site.ctl(&["alerts", "disconnect"]).unwrap();
-        drop(services);
-        assert_found("", "controller", "systemctl status");
-        let config = lucia_worker::config::Config::load(site.file("worker.toml").as_ref()).unwrap();
-        let home = lucia_worker::state_dir::StateDir::open(&config).unwrap();
-        let root_key = std::fs::read_to_string(site.file("worker/ca/root.key")).unwrap();
-        let root = lucia_worker::bundle_update::parse_root_key(&home.read_root().unwrap(), &root_key).unwrap();
-        let old = lucia_worker::ca::generate_issuing_ca(&root, now().minus(Duration::from_secs(700 * 86_400))).unwrap();
-        let mut bundle = home.load_identity(&config).unwrap().bundle.bundle().clone();
-        (bundle.issuing_cas, bundle.limits) = (vec![old.pem.clone()], Default::default());
-        let bundle = serde_json::to_string(&SignedBundle::sign(&bundle, &root.key).unwrap()).unwrap();
-        for (name, text) in [
-            ("bundle.json", bundle.as_str()),
-            ("ca/issuing.pem", &old.pem),
-            ("ca/issuing.key", &old.key.to_pem().unwrap()),
-        ] {
-            std::fs::write(site.file(&format!("worker/{name}")), text).unwrap();
-        }
-        assert_found("", "certificates", "ca renew --root-key");
-        operator.run("worker protect-root-key; worker ca renew --if-due | grep 'valid until'").unwrap();
-        assert!(!diagnose(&operator, "").0.contains(&"certificates".to_owned()));
-
-        operator.run("echo damaged >controller/onboarding/state.json; chmod o+r worker/worker.key").unwrap();
-        let before = snapshot(site.dir.path());
-        assert_found("", "controller", "state.json");
-        assert_found("", "worker", "worker.key");
-        assert_unchanged(&site, &before);
+    site.ctl(&["alerts", "connect", &"ab".repeat(32)]).unwrap();
+    assert_found("", "connector", "status lucia-connector");
+    site.ctl(&["alerts", "disconnect"]).unwrap();
+    drop(services);
+    assert_found("", "controller", "systemctl status");
+    let config = lucia_worker::config::Config::load(site.file("worker.toml").as_ref()).unwrap();
+    let home = lucia_worker::state_dir::StateDir::open(&config).unwrap();
+    let root_key = std::fs::read_to_string(site.file("worker/ca/root.key")).unwrap();
+    let root = lucia_worker::bundle_update::parse_root_key(&home.read_root().unwrap(), &root_key).unwrap();
+    let old = lucia_worker::ca::generate_issuing_ca(&root, now().minus(Duration::from_secs(700 * 86_400))).unwrap();
+    let mut bundle = home.load_identity(&config).unwrap().bundle.bundle().clone();
+    (bundle.issuing_cas, bundle.limits) = (vec![old.pem.clone()], Default::default());
+    let bundle = serde_json::to_string(&SignedBundle::sign(&bundle, &root.key).unwrap()).unwrap();
+    for (name, text) in
+        [("bundle.json", bundle.as_str()), ("ca/issuing.pem", &old.pem), ("ca/issuing.key", &old.key.to_pem().unwrap())]
+    {
+        std::fs::write(site.file(&format!("worker/{name}")), text).unwrap();
     }
+    assert_found("", "certificates", "ca renew --root-key");
+    operator.run("worker protect-root-key; worker ca renew --if-due | grep 'valid until'").unwrap();
+    assert!(!diagnose(&operator, "").0.contains(&"certificates".to_owned()));
+
+    operator.run("echo damaged >controller/onboarding/state.json; chmod o+r worker/worker.key").unwrap();
+    let before = snapshot(site.dir.path());
+    assert_found("", "controller", "state.json");
+    assert_found("", "worker", "worker.key");
+    assert_unchanged(&site, &before);
 }
