@@ -91,7 +91,7 @@ pub enum RefusalReason {
 pub struct CallRefusal {
     /// When it was refused, by the agent's own clock.
     pub at: UnixTime,
-    /// When the call first failed, by the same clock. Older agents do not write this.
+    /// When the call first failed, by the same clock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since: Option<UnixTime>,
     /// The call: `enroll`, `heartbeat`, ...
@@ -249,8 +249,7 @@ pub struct AgentStatus {
     /// The number of accounts that no order names, but that keep their keys because orders were lost.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub ssh_unsigned: u64,
-    /// Accounts whose keys were removed because no order granted them. Omitted from the persistent copy, which the
-    /// previous agent version reads.
+    /// Accounts whose keys were removed because no order granted them. They are reported until the next boot.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub ssh_removed: BTreeSet<String>,
     /// The owners and their recent orders.

@@ -42,7 +42,7 @@ problems! {
     pub(crate) enum RosterProblem {
         None = "", FAILED, ["the fleet has no roster yet: run luciactl login, then approve the first owner on the worker's host"];
         NoBundle = "bundle_missing", FAILED, ["cannot verify the roster: the controller sent it without the bundle"],
-            ["upgrade lucia-controller"];
+            ["check the controller on its host: lucia-controller doctor"];
         Bundle(why: BundleError) = "bundle_invalid", FAILED,
             ["cannot verify the roster: {}. The controller is compromised, or this context has another fleet's \
                  root certificate", error_chain(why)];

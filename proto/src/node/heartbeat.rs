@@ -169,8 +169,7 @@ impl Runtime {
         }
     }
 
-    /// Returns whether the node has Docker. One that only reports its GPUs sends `Failed` without a message, because
-    /// older controllers refuse any other state.
+    /// Returns whether the node has Docker. One that only reports its GPUs sends `Failed` without a message.
     #[must_use]
     pub fn is_installed(&self) -> bool {
         self.state != RuntimeState::Failed || self.message.is_some()

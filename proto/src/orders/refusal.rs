@@ -95,9 +95,9 @@ codes! {
     /// An order that was signed later decides about its subject.
     Overridden = "older_revision", "no action needed if the later order is correct; otherwise give a new order";
     /// A different order with the same revision is in force. Only stored outcomes have this.
-    RevisionConflict = "revision_conflict", "upgrade the agent on the node, then sign the order again";
+    RevisionConflict = "revision_conflict", "add the keys again with luciactl keys add";
     /// The revision is too far ahead of the current one. Only stored outcomes have this.
-    RevisionLeap = "revision_leap", "upgrade the agent on the node, then sign a new order";
+    RevisionLeap = "revision_leap", "add the keys again with luciactl keys add";
     /// A revocation lost to an order that was signed after it.
     LaterGrant = "later_grant", "check who granted it again (luciactl keys list), then revoke it again";
     /// The order memory is full.

@@ -196,7 +196,7 @@ async fn unordered_key_files_are_removed_and_reported() {
         let removed: Vec<_> = ran.status.ssh_removed.iter().map(String::as_str).collect();
         assert_eq!(removed, ["bob", "carol"], "{heard}: also after many turns");
         assert_eq!((ran.status.ssh_unsigned, ran.status.refusals.iter().any(|last| last.call == "keys")), (0, false));
-        // It is reported for this boot, and the persistent copy stays readable by the previous agent.
+        // It is reported for this boot only.
         let lasting = fs::read_to_string(world.root().state().join("status.json")).unwrap();
         assert!(!lasting.contains("sshRemoved"), "{lasting}");
         // An order for the account clears it.

@@ -175,7 +175,7 @@ impl StateIndex {
         })
     }
 
-    /// Returns the whole set that leaves out a key from an earlier set. An agent that was upgraded first refuses it.
+    /// Returns the whole set that leaves out a key from an earlier set. No agent takes such a set any more.
     fn set_that_omits(&self, node: &NodeId, status: &StateStatus) -> Option<OrderId> {
         let set = self.newest_sets.get(node)?.get(status.subject.scope.as_ref()?.as_str())?;
         let is_from_a_set = status.origin.as_ref().is_some_and(|origin| origin.signed_at == UnixTime::EPOCH);

@@ -140,7 +140,7 @@ impl NodeRecord {
             RecordState::Disabled => format!("someone has disabled it. Enable it in {server}, under DNS rewrites"),
             RecordState::Rejected => format!("{server} refused the change: {detail}. See its log"),
             RecordState::NoAddress => "the node is offline or frozen, and has no record yet".to_owned(),
-            RecordState::Unreported => "its agent does not report its address. Update the agent".to_owned(),
+            RecordState::Unreported => "its agent does not report its address".to_owned(),
             RecordState::BehindNat => {
                 format!("it connects from {detail}, which is not its own address, so it is behind NAT or a proxy")
             }
