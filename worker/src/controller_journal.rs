@@ -5,10 +5,10 @@
 
 use std::sync::Arc;
 
-use lucia_durable::{DirError, ReadError};
+use lucia_durable::{DirError, FormatVersion, ReadError};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::JOURNAL_MAX;
-use lucia_proto::files::journal::{Journal, JournalError};
+use lucia_proto::files::journal::{Journal, JournalError, JournalFormat};
 use thiserror::Error;
 
 use crate::config::Config;
@@ -93,7 +93,10 @@ fn read_bytes(config: &Config) -> Result<Vec<u8>, ControllerJournalError> {
         .map_err(ControllerJournalError::Dir)?;
     let bytes = queue::read_if_exists(&dir, &known_file_name("state.json"), JOURNAL_MAX, controller_file_rules(config))
         .map_err(ControllerJournalError::Read)?;
-    bytes.ok_or(ControllerJournalError::Missing)
+    let bytes = bytes.ok_or(ControllerJournalError::Missing)?;
+    let format = FormatVersion::in_version_field(JournalFormat::Export.into());
+    format.check(&dir.path().join("state.json"), &bytes).map_err(ControllerJournalError::Read)?;
+    Ok(bytes)
 }
 
 /// The last valid journal and the hash of its file. Hashing a large one costs a small part of parsing it.

@@ -10,6 +10,7 @@ use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::ORDER_FILE_MAX;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::OrderFile;
+use nix::unistd::{AccessFlags, access};
 
 use super::audit_log::AuditPosition;
 use super::damaged_rows::find_damaged_rows;
@@ -58,6 +59,8 @@ impl OldDir {
             Err(DirError::Missing { .. }) => return Ok(None),
             opened => opened?,
         };
+        let path = dir.path().display();
+        access(dir.path(), AccessFlags::W_OK).or_failed(format!("cannot write to {path}; give it mode 0700"))?;
         let listing = dir.list(RESULTS_MAX)?;
         if !listing.complete {
             return Err(Failure::new(format!(

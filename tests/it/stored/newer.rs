@@ -50,6 +50,27 @@ fn worker_refuses_its_other_files_of_a_later_format() {
         assert_refused_as_newer(machines.run("root@site$ lucia-enrollment-worker once"));
         fs::write(&file, original).unwrap();
     }
+    fs::write(machines.path("site", CONTROLLER_STATE).join("onboarding/state.json"), r#"{"version":99}"#).unwrap();
+    let Screen { errors, .. } = machines.run("root@site$ lucia-enrollment-worker once");
+    assert!(errors.contains("has format 99") && !errors.contains("damaged"), "{errors}");
+}
+
+#[test]
+fn later_format_does_not_excuse_an_altered_line() {
+    let machines = newest_site();
+    let export = |_controller| machines.run("root@site$ luciactl audit export").assert_success();
+    let lines = export(machines.start_controller());
+    let first = lines.split_inclusive('\n').next().unwrap();
+    let anchor = Digest::of(first.as_bytes());
+    // The first contradicts only the anchor, the second the next line, and the third is no line at all.
+    for log in [first, &lines, "{garbage\n"] {
+        fs::write(machines.path("site", "audit.jsonl"), log.replacen('{', r#"{"schemaVersion":99,"#, 1)).unwrap();
+        let worker = machines.run("root@site$ lucia-enrollment-worker audit verify audit.jsonl");
+        let owner = machines.run(&format!("root@site$ luciactl audit verify audit.jsonl --anchor 1:{anchor}"));
+        for Screen { errors, status, .. } in [worker, owner] {
+            assert!(status == Some(1) && errors.contains("export") && !errors.contains("upgrade"), "{errors}");
+        }
+    }
 }
 
 #[test]

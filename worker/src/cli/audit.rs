@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use clap::Subcommand;
 use lucia_daemon::clock::now;
 use lucia_daemon::exit::Exit;
-use lucia_people::api::audit::AuditError;
+use lucia_people::api::audit::{AuditError, follow_next_line};
 use lucia_people::text::table::{Screen, plain_cell, render_table};
 use lucia_proto::base::limits::AUDIT_LINE_MAX;
 use lucia_proto::base::text::{escape, pluralize};
@@ -115,19 +115,21 @@ fn verify_chain(ledger: &Ledger, mut lines: impl BufRead) -> Result<VerifiedExpo
     let damaged = |error: &AuditError| {
         let why = error_chain(error);
         Exit::failed(match error {
-            AuditError::Newer(_) => format!("{why}: upgrade the worker"),
+            AuditError::Newer(_) => {
+                format!("{why}: upgrade the worker. If the controller is no newer, keep this export: it was forged")
+            }
             _ => format!("this export does not match the anchored audit log: {why}; keep it, and try another export"),
         })
     };
     let mut anchors = ledger.records().audit_log_anchors().iter().copied().peekable();
     let most = u64::try_from(AUDIT_LINE_MAX).unwrap_or(u64::MAX).saturating_add(1);
-    let (mut so_far, mut matched, mut proven) = (AuditChain::default(), 0, 0);
+    let (mut so_far, mut matched, mut proven, mut newer) = (AuditChain::default(), 0, 0, None);
     loop {
         let mut line = Vec::new();
         if lines.by_ref().take(most).read_until(b'\n', &mut line)? == 0 {
             break;
         }
-        lucia_people::api::audit::verify_next_line(&mut so_far, &line).map_err(|error| damaged(&error))?;
+        newer = newer.or(follow_next_line(&mut so_far, &line).map_err(|error| damaged(&error))?);
         while let Some(anchor) = anchors.next_if(|anchor| anchor.chain.entries <= so_far.entries) {
             if anchor.chain != so_far {
                 return Err(damaged(&AuditError::Chain { number: so_far.entries }));
@@ -135,9 +137,10 @@ fn verify_chain(ledger: &Ledger, mut lines: impl BufRead) -> Result<VerifiedExpo
             (matched, proven) = (matched + 1, so_far.entries);
         }
     }
-    match anchors.last() {
-        Some(anchor) => Err(damaged(&AuditError::Short { found: so_far.entries, anchored: anchor.chain.entries })),
-        None => Ok(VerifiedExport { chain: so_far, anchors: matched, proven }),
+    match (anchors.last(), newer) {
+        (Some(anchor), _) => Err(damaged(&AuditError::Short { found: so_far.entries, anchored: anchor.chain.entries })),
+        (None, Some(newer)) => Err(damaged(&newer.into())),
+        (None, None) => Ok(VerifiedExport { chain: so_far, anchors: matched, proven }),
     }
 }
 

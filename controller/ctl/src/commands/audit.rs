@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use lucia_daemon::clock::now;
-use lucia_people::api::audit::{AuditActor, AuditEntry, AuditError, AuditVia, NewerLine};
+use lucia_people::api::audit::{AuditActor, AuditEntry, AuditError, AuditVia, NewerLine, follow_next_line};
 use lucia_people::api::calls::PeopleCall;
 use lucia_people::text::display;
 use lucia_people::text::table::{PrintedRow, Screen, Tone, plain_cell, plain_cell_or};
@@ -53,7 +53,8 @@ problems! {
     pub(crate) enum AuditProblem {
         Broken(why: AuditError) = audit_error_code(why), FAILED, ["the audit log failed verification: {}", escape(&error_chain(why))],
             ["compare it with an older export and with the worker's ledger"];
-        Newer(line: NewerLine) = "audit_newer", FAILED, ["{line}"], ["upgrade luciactl"];
+        Newer(line: NewerLine) = "audit_newer", FAILED, ["{line}"],
+            ["upgrade luciactl. If the controller is no newer, the line was forged"];
         Rewritten(line: u64) = "audit_rewritten", FAILED,
             ["the audit log was rewritten: line {line} has changed."],
             ["Compare it with an older export and with the worker's ledger"];
@@ -326,18 +327,21 @@ async fn fetch_and_verify_log(
 struct ChainVerifier<'a> {
     chain: AuditChain,
     anchors: &'a [AuditChain],
+    /// The first line of a later format.
+    newer: Option<NewerLine>,
 }
 
 impl<'a> ChainVerifier<'a> {
     fn new(anchors: &'a [AuditChain]) -> Self {
-        Self { chain: AuditChain::default(), anchors }
+        Self { chain: AuditChain::default(), anchors, newer: None }
     }
 
     fn push_line(&mut self, line: &[u8]) -> Result<(), AuditProblem> {
-        lucia_people::api::audit::verify_next_line(&mut self.chain, line).map_err(|error| match error {
+        let newer = follow_next_line(&mut self.chain, line).map_err(|error| match error {
             AuditError::Newer(line) => AuditProblem::Newer(line),
             damage => AuditProblem::Broken(damage),
         })?;
+        self.newer = self.newer.take().or(newer);
         let is_other = |anchor: &&AuditChain| anchor.entries == self.chain.entries && anchor.head != self.chain.head;
         self.anchors.iter().find(is_other).map_or(Ok(()), |anchor| Err(AuditProblem::Rewritten(anchor.entries)))
     }
@@ -353,7 +357,7 @@ impl<'a> ChainVerifier<'a> {
         let found = self.chain.entries;
         match self.anchors.iter().find(|anchor| anchor.entries > found) {
             Some(anchor) => Err(AuditProblem::Broken(AuditError::Short { found, anchored: anchor.entries })),
-            None => Ok(self.chain),
+            None => self.newer.map_or(Ok(self.chain), |line| Err(AuditProblem::Newer(line))),
         }
     }
 }

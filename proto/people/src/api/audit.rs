@@ -291,6 +291,29 @@ pub fn verify_next_line(chain: &mut AuditChain, line: &[u8]) -> Result<AuditEntr
     (chain.entries, chain.head) = (number, Digest::of(line));
     Ok(entry)
 }
+/// Like [`verify_next_line`], but also follows the chain through a line of a later format, and then returns it. Anyone who
+/// alters a line can give it such a number, so a verifier goes on to its anchors before it blames the format.
+///
+/// # Errors
+/// If the line does not continue the chain.
+pub fn follow_next_line(chain: &mut AuditChain, line: &[u8]) -> Result<Option<NewerLine>, AuditError> {
+    /// What every format has.
+    #[derive(Deserialize)]
+    struct Link {
+        sequence: u64,
+        prev: Digest,
+    }
+    let newer = match verify_next_line(chain, line) {
+        Err(AuditError::Newer(newer)) if line.ends_with(b"\n") => newer,
+        verified => return verified.map(|_| None),
+    };
+    if !serde_json::from_slice(line).is_ok_and(|link: Link| (link.sequence, link.prev) == (newer.number, chain.head)) {
+        return Err(AuditError::Chain { number: newer.number });
+    }
+    (chain.entries, chain.head) = (newer.number, Digest::of(line));
+    Ok(Some(newer))
+}
+
 /// Verifies a whole audit log. If an anchor is given, the log must contain it.
 ///
 /// # Errors
