@@ -107,7 +107,12 @@ fn tip_for_unknown_command(word: &str) -> Option<String> {
         "backup" | "doctor" | "setup" => {
             Some(format!("as root on the site's host, run: lucia-enrollment-worker {word} --help"))
         }
-        _ => None,
+        _ => {
+            let command = Args::command();
+            let groups = command.get_subcommands().filter(|group| group.find_subcommand(word).is_some());
+            let lines: Vec<_> = groups.map(|group| format!("luciactl {} {word}", group.get_name())).collect();
+            (!lines.is_empty()).then(|| format!("did you mean {}?", lines.join(", or ")))
+        }
     }
 }
 
@@ -183,6 +188,7 @@ mod tests {
             ("updates install web-1 web-2", "with commas"),
             ("servers", "luciactl nodes"),
             ("backup", "worker backup"),
+            ("reject 1a2b", "luciactl machines reject"),
         ] {
             let mut error = command().try_get_matches_from(format!("luciactl {line}").split(' ')).unwrap_err();
             correct_tips(&mut error);

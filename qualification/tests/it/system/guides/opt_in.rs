@@ -82,9 +82,12 @@ fn previous_release_upgrades_as_the_guide_says() {
     let by_apt = &fleet.servers["web-2"];
     upgrade_with_apt(by_apt);
     let update = block("agent-updates.md#update-the-fleet/2").with("target/packages", REPOSITORY);
-    let shown = update.with("--all", "web-1").run(owner(&fleet));
-    assert!(shown.contains("confirmed"), "{shown}");
-    eventually(by_apt, &format!("lucia-node-agent status | grep 'replaced {old}, and was confirmed'"));
+    update.with("--all", "web-1 --no-wait").run(owner(&fleet));
+    // A trial takes up to ten minutes.
+    let confirmed = format!("lucia-node-agent status | grep 'replaced {old}, and was confirmed'");
+    for server in fleet.servers.values() {
+        sh(server, &format!("for try in $(seq 660); do {confirmed} && break; sleep 1; done; {confirmed}"));
+    }
     assert_managed(&fleet, &new);
 
     owner(&fleet).run("luciactl keys remove admin visitor");
