@@ -94,13 +94,13 @@ fn deploy_sends_nothing_for_a_substituted_node_key() {
     let server = serve(&world, &site, steps);
     let directory = write_stack(&site);
     site.write("shop/conf", "password: hunter2", 0o644);
-    site.write("shop/compose.yaml", "name: blog\nvolumes: [../shared:/x]", 0o644);
+    site.write("shop/compose.yaml", "name: blog", 0o644);
     let output = site.run(&["--json", "stack", "deploy", &directory, world.node.hostname.as_str(), "--yes"]);
     assert!(server.finish().iter().all(|request| request.line.starts_with("GET ")));
     assert_exit(&output, 75, "stack_invalid");
     let shown = output_text(&output);
     assert!(shown.contains("conf:1") && !shown.contains("hunter2"), "{shown}");
-    assert!(shown.contains("--name blog") && shown.contains("compose.yaml:2"), "{shown}");
+    assert!(shown.contains("--name blog"), "{shown}");
 }
 
 #[test]

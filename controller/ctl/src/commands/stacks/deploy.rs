@@ -44,6 +44,9 @@ problems! {
             ["choose one with --name, of a-z, 0-9, _ and -"];
         UnusedSecret(path: StackPath) = "not_found", NOT_FOUND, ["--secret {path} matches no file of the stack"],
             ["give its path inside the stack's directory"];
+        EnvFileForgotten(last: String, own: PathBuf) = "", USAGE,
+            ["the last deploy of this stack had --env-file {last}, and this one has none."],
+            ["Give that again. To go back to the directory's own file, give once: --env-file {}", display_path(own)];
         NoDocker(nodes: String) = "runtime_missing", FAILED, ["Docker is not installed on {nodes}."],
             ["Install it, and then deploy again: luciactl stack install-runtime {nodes}"];
         JoinedByToken(nodes: String) = "label_unconfirmed", USAGE,
@@ -75,7 +78,7 @@ pub(crate) struct DeployArgs {
     /// The stack's name, which is also its Compose project [default: the directory's name].
     #[arg(long)]
     name: Option<StackName>,
-    /// Deploy this file as the stack's .env.
+    /// Deploy this file as the stack's .env. Later deploys from this computer must then name one too.
     #[arg(long, value_name = "FILE")]
     env_file: Option<PathBuf>,
     /// Also encrypt this file or directory inside DIR, now and in later deploys. Can be repeated.
@@ -162,6 +165,9 @@ pub(super) async fn deploy_stack(session: &Session, args: &DeployArgs) -> Result
 async fn submit_deploy(session: &Session, args: &DeployArgs) -> Result<Option<(StackName, Draft)>, Failure> {
     require_project(&args.directory)?;
     let (client, me, name) = (&session.client, session.require_owner("deploying a stack")?, args.stack_name()?);
+    if let (None, Some(last)) = (&args.env_file, notes::last_env_file(me, &name)?) {
+        return Err(DeployError::EnvFileForgotten(last, args.directory.join(".env")).into());
+    }
     let targets = JobTargets::choose(session, me, &args.options, OrderKind::Stack).await?;
     let history = StackHistory::new(&name, state_orders::fetch_and_resend(client, me).await?);
     let base = review::fetch_base(client, &history, targets.ids()).await;
@@ -180,15 +186,10 @@ async fn submit_deploy(session: &Session, args: &DeployArgs) -> Result<Option<(S
     hosts.retain(|host| targets.contains(&host.node_id));
     let listing = files.iter().map(|(path, file)| (path, Some(file).filter(|file| !file.is_secret))).collect();
     review::show_files(&listing, base.as_ref(), false)?;
-    match (&args.env_file, notes::last_env_file(me, &name)?) {
-        (Some(file), _) => print_note(&format!(".env is taken from {}.", display_path(file))),
-        (None, Some(last)) => {
-            print_note(&format!("Warning: the last deploy had --env-file {last}, and this one has none."))
-        }
-        (None, None) => {}
+    if let Some(file) = &args.env_file {
+        print_note(&format!(".env is taken from {}.", display_path(file)));
     }
     warn_about_project_name(&name, &files);
-    warn_about_outside_paths(&files);
     if let Some(base) = &base {
         warn_about_other_revisions(&name, base, &hosts);
     }
@@ -222,9 +223,15 @@ async fn submit_deploy(session: &Session, args: &DeployArgs) -> Result<Option<(S
         args.secret.iter().chain(secret_files).cloned().chain(args.env_file_in_stack()),
     )?;
     let body = Body::Stack(StackOrder { name: name.clone(), action, timeout_seconds, log_key: notes::log_key(me)? });
+    let is_own_env = args.env_file_in_stack().is_some_and(|path| path.as_str() == ".env");
+    if let Some(file) = args.env_file.as_deref().filter(|_| !is_own_env) {
+        notes::set_env_file(me, &name, Some(display_path(file)))?;
+    }
     let first_wave = targets.submit(session, me, &body, "", &BTreeSet::new()).await?;
-    // It only serves a warning.
-    let _ = notes::set_env_file(me, &name, args.env_file.as_deref().map(display_path));
+    if is_own_env {
+        // If this fails, the next deploy only asks again.
+        let _ = notes::set_env_file(me, &name, None);
+    }
     Ok(Some((name, first_wave)))
 }
 
@@ -236,20 +243,6 @@ fn warn_about_project_name(name: &StackName, files: &StackFiles) {
         print_note(&format!(
             "Warning: the project will be {name}, although its file says {declared}. To use that, add: --name {declared}"
         ));
-    }
-}
-
-/// Docker would mount an empty directory in place of one that was not deployed.
-fn warn_about_outside_paths(files: &StackFiles) {
-    let leaves_directory = |line: &str| line.split([' ', '"', '\'', '[']).any(|word| word.starts_with("../"));
-    for path in COMPOSE_FILES {
-        let text = files.get(path).map(|file| String::from_utf8_lossy(&file.bytes)).unwrap_or_default();
-        if let Some(index) = text.lines().position(leaves_directory) {
-            print_note(&format!(
-                "Warning: {path}:{} names a path outside the directory, which is not deployed. Move it inside.",
-                index + 1
-            ));
-        }
     }
 }
 
