@@ -1,5 +1,6 @@
 //! `stack` and `delete-stack-data`. A `stack` job that is stopped or killed records no end, and the daemon starts it again.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use lucia_daemon::backoff::Backoff;
@@ -125,6 +126,14 @@ impl RunAsJob for DeleteStackData {
         let outcome = Box::pin(Stack::open(&root, &self.name)?.delete_data(order)).await;
         let failed = |error: Failure| StackOutcome::Incomplete(FailureCause::Node(error_chain(&*error)).into());
         Ok(Some(end_with(process, &outcome.unwrap_or_else(failed))))
+    }
+}
+
+fn describe_new_images(before: &BTreeMap<String, String>, after: &BTreeMap<String, String>) -> String {
+    let changed = after.iter().filter(|(name, id)| before.get(*name) != Some(id));
+    match Vec::from_iter(changed.map(|(name, _)| name.as_str())).join(", ") {
+        names if names.is_empty() => "No image has changed.".to_owned(),
+        names => format!("New images: {names}"),
     }
 }
 
@@ -263,7 +272,12 @@ impl StackJob<'_> {
                 let files = self.unpack(&stack.read_archive(current)?, current)?;
                 require_still_ordered(self.process, &self.state, OrderKind::Stack).await?;
                 let options = DeployOptions { roll_back, update_images: true, ..options };
-                stack.deploy(order, current, &files, options, self.commit()).await
+                let before = stack.current_images();
+                let outcome = stack.deploy(order, current, &files, options, self.commit()).await?;
+                if outcome == StackOutcome::Healthy {
+                    self.process.append_output_line(&describe_new_images(&before, &stack.current_images()));
+                }
+                Ok(outcome)
             }
             &StackAction::Rollback { before, overwrite } => match stack.revision_before(before) {
                 None if stack.current_revision().is_none() => stack.leave_unchanged(order),

@@ -1,6 +1,6 @@
 //! The Docker and Compose commands of a deploy. All that they print goes to `.state/NAME/deploy.log`, which only root reads.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{ErrorKind, Read as _, Seek as _, SeekFrom, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _, symlink};
@@ -17,7 +17,7 @@ use nix::unistd::Pid;
 use tokio::time::{Instant, sleep};
 
 use super::directory::StackDirectory;
-use super::outcome::{FailureCause, StepFailure};
+use super::outcome::{FailureCause, Refusal, StepFailure};
 use super::project::Project;
 use super::record::SavedTags;
 use crate::docker::project::ServiceContainer;
@@ -125,6 +125,12 @@ impl Compose {
         let _ = self.open_log().and_then(|mut log| writeln!(log, "{line}"));
     }
 
+    /// Logs what a refusal is about.
+    pub(super) fn refuse(&self, refusal: Refusal, subject: impl std::fmt::Display) -> DeployError {
+        self.log(&format!("{subject}: {refusal}."));
+        DeployError::Revision(refusal.into())
+    }
+
     fn open_log(&self) -> std::io::Result<File> {
         File::options().create(true).append(true).mode(0o600).open(self.state.join("deploy.log"))
     }
@@ -150,13 +156,14 @@ impl Compose {
             top.write(&copy.join(path.as_str()), &file.bytes, file.is_executable)?;
         }
         let docker_config = self.write_docker_config(files)?;
-        let in_copy = |arguments: &[&str]| {
-            let mut command = self.docker(&["compose", "--project-name", self.name.as_str()]);
+        let logged_in = |arguments: &[&str]| {
+            let mut command = self.docker(arguments);
+            command.envs(docker_config.iter().map(|dir| ("DOCKER_CONFIG", &dir.0)));
             command
-                .args(arguments)
-                .current_dir(&copy)
-                .env("PWD", &copy)
-                .envs(docker_config.iter().map(|dir| ("DOCKER_CONFIG", &dir.0)));
+        };
+        let in_copy = |arguments: &[&str]| {
+            let mut command = logged_in(&["compose", "--project-name", self.name.as_str()]);
+            command.args(arguments).current_dir(&copy).env("PWD", &copy);
             command
         };
         let mut project = self.resolve(in_copy(&["config", "--format", "json"]), &top.0, original).await?;
@@ -168,6 +175,8 @@ impl Compose {
             ));
             return Err(DeployError::Revision(FailureCause::Config.into()));
         }
+
+        self.require_same_volume_options(&project).await?;
 
         let (mut saved, mut to_pull) = (SavedTags::default(), Vec::new());
         for (name, service) in &project.services {
@@ -182,15 +191,17 @@ impl Compose {
                     // The next deploy would pull the same, so it may stay.
                     Some(_) | None => {}
                 }
-                to_pull.push(name);
+                to_pull.push((name, image, service.platform()));
             }
         }
         save_tags(&saved)?;
 
         let deadline = Instant::now() + IMAGES_LIMIT;
-        for name in to_pull {
-            self.run(in_copy(&["pull", "--quiet", "--", name]), deadline, FailureCause::Pull.in_service(name, None))
-                .await?;
+        // `compose pull` would skip an image that the node has, if the service's `pull_policy` says so.
+        for (name, image, platform) in to_pull {
+            let mut pull = logged_in(&["pull", "--quiet"]);
+            pull.args(platform.map(|platform| format!("--platform={platform}"))).args(["--", image]);
+            self.run(pull, deadline, FailureCause::Pull.in_service(name, None)).await?;
         }
         let build: &[&str] = if update_images { &["build", "--pull", "--"] } else { &["build", "--"] };
         for (name, _) in project.services.iter().filter(|(_, service)| service.is_built()) {
@@ -221,7 +232,11 @@ impl Compose {
         if String::from_utf8_lossy(&fs::read(self.state.join("deploy.log"))?).contains(UNSET_VARIABLE) {
             return Err(DeployError::Revision(FailureCause::MissingVariable.into()));
         }
-        let project = Project::parse(&fs::read_to_string(&output)?, copy, original);
+        let printed = fs::read_to_string(&output)?;
+        if let Some(path) = self.find_missing_neighbor(&printed, copy) {
+            return Err(self.refuse(Refusal::MissingMount, path.display()));
+        }
+        let project = Project::parse(&printed, copy, original);
         let Some(project) = project.filter(|project| !project.services.is_empty()) else {
             return Err(DeployError::Revision(FailureCause::Config.into()));
         };
@@ -233,10 +248,38 @@ impl Compose {
         Ok(project)
     }
 
+    /// Returns a mount such as `../shared` that the node does not have. Docker would make it an empty directory.
+    fn find_missing_neighbor(&self, printed: &str, copy: &Path) -> Option<PathBuf> {
+        let on_node = |source: PathBuf| match source.strip_prefix(copy) {
+            Ok(inner) => self.is_adopted.then(|| Path::new("/").join(inner)),
+            // No absolute path has a reason to lead into the agent's state.
+            Err(_) => source.starts_with(copy.ancestors().nth(2)?).then_some(source),
+        };
+        let project = Project::parse(printed, copy, copy)?;
+        project.mount_sources().filter_map(on_node).find(|path| !path.starts_with(&self.directory) && !path.exists())
+    }
+
+    /// Compose would keep the old options in silence, or offer to delete the volume.
+    async fn require_same_volume_options(&self, project: &Project) -> Result<(), DeployError> {
+        for (name, wanted) in project.volume_options() {
+            let Some(found) = self.inspect("volume", "{{json .Options}}", name).await? else { continue };
+            let found: Option<BTreeMap<String, String>> = serde_json::from_str(&found).unwrap_or_default();
+            if found.unwrap_or_default() != wanted {
+                return Err(self.refuse(Refusal::ChangedVolume, name));
+            }
+        }
+        Ok(())
+    }
+
     async fn image_id(&self, image: &str) -> Result<Option<String>, Failure> {
+        self.inspect("image", "{{.Id}}", image).await
+    }
+
+    /// Returns `None` if there is no such image or volume.
+    async fn inspect(&self, kind: &str, format: &str, name: &str) -> Result<Option<String>, Failure> {
         let output_dir = TemporaryDir::create(self.state.join("output"))?;
         let (output, mut inspect) =
-            (output_dir.0.join("id"), self.docker(&["image", "inspect", "--format", "{{.Id}}", "--", image]));
+            (output_dir.0.join("found"), self.docker(&[kind, "inspect", "--format", format, "--", name]));
         inspect.stdout(File::create(&output)?).stderr(Stdio::null());
         let exists = wait_for_exit(inspect, Instant::now() + COMMAND_LIMIT).await? == Some(0);
         Ok(Some(fs::read_to_string(output)?.trim().to_owned()).filter(|_| exists))

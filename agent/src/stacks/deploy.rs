@@ -20,11 +20,12 @@ use tokio::time::{Instant, sleep, timeout};
 use super::compose::{Compose, DeployError};
 use super::directory::{FilePlan, FilePlanError, Overwrite, StackDirectory, is_adopted_by_another, state_path};
 use super::health::{StackHealth, assess};
-use super::outcome::{FailureCause, StackOutcome, StepFailure};
+use super::outcome::{FailureCause, Refusal, StackOutcome, StepFailure};
 use super::project::Project;
 use super::record::{
     Attempt, DatedOrder, DeployOptions, DeployPhase, Revision, SavedTags, StackRecord, StackSummary, TargetState,
 };
+use super::tampering::{find_escaping_source, find_foreign_control};
 use crate::docker::DockerClient;
 use crate::docker::project::ServiceContainer;
 use crate::host::error_chain;
@@ -92,6 +93,12 @@ impl Stack {
     #[must_use]
     pub fn current_revision(&self) -> Option<Digest> {
         self.record.current.as_ref().map(|current| current.id)
+    }
+
+    /// Returns each image name of the current revision with its id, if that revision became healthy.
+    #[must_use]
+    pub fn current_images(&self) -> BTreeMap<String, String> {
+        self.record.current.as_ref().and_then(|current| current.healthy_images.clone()).unwrap_or_default()
     }
 
     /// Returns the revision that the node had before this date, and whether that is still the current one.
@@ -168,9 +175,10 @@ impl Stack {
                 return Ok(self.fail(order, failure));
             }
         };
-        if let Err(withdrawn) = commit.await {
+        let store_copies = |()| self.directory.store_signed_copies(files, &project.mount_sources().collect());
+        if let Err(error) = commit.await.and_then(store_copies) {
             self.restore_tags().await?;
-            return Err(withdrawn);
+            return Err(error);
         }
         let env = files.get(".env").map(|env| Base64::truncated(&env.bytes)).unwrap_or_default();
         self.switch_to(order, Revision { id, order, project, env, healthy_images: None }, plan, options).await
@@ -191,7 +199,7 @@ impl Stack {
         if self.has_foreign_project().await? {
             return Ok(self.fail(order, self.foreign_project_cause()));
         }
-        match self.plan_files(files, options) {
+        match self.check_mounts(&previous.project).and_then(|()| self.plan_files(files, options)) {
             Ok(plan) => {
                 commit.await?;
                 self.switch_to(order, previous, plan, options).await
@@ -311,7 +319,10 @@ impl Stack {
                 return Err(refuse(self.foreign_project_cause()));
             }
             self.adopt_project().await?;
+        } else if options.adopt && self.record.current.is_none() && !self.directory.has_deployed_files() {
+            return Err(DeployError::Revision(Refusal::NothingToAdopt.into()));
         }
+        self.check_directory()?;
         if !files.has_compose_file() {
             self.compose.log("The stack has no compose.yaml.");
             return Err(refuse(FailureCause::Config));
@@ -319,8 +330,21 @@ impl Stack {
         // A conflict should not wait for a long build, and the plan should not be as old as one.
         self.plan_files(files, options)?;
         let save_tags = |saved: &SavedTags| saved.write(self.directory.state_dir());
-        let project = self.compose.prepare(files, options.update_images, save_tags).await?;
+        let mut project = self.compose.prepare(files, options.update_images, save_tags).await?;
+        project.mount_copies(self.directory.path(), |path| Some(self.directory.signed_copy_path(files.get(path)?)));
+        self.check_mounts(&project)?;
         Ok((project, self.plan_files(files, options)?))
+    }
+
+    fn check_directory(&self) -> Result<(), DeployError> {
+        let found = self.directory.adopted_path().and_then(|path| find_foreign_control(Path::new(path)));
+        found.map_or(Ok(()), |path| Err(self.compose.refuse(Refusal::ForeignDirectory, path.display())))
+    }
+
+    pub(super) fn check_mounts(&self, project: &Project) -> Result<(), DeployError> {
+        self.check_directory()?;
+        let found = find_escaping_source(project.mount_sources(), self.directory.path());
+        found.map_or(Ok(()), |path| Err(self.compose.refuse(Refusal::EscapingMount, path.display())))
     }
 
     /// Moves the stack to where the project's containers were started. Without containers, it only gets the volumes.
@@ -452,24 +476,35 @@ impl Stack {
     ) -> Result<BTreeMap<String, String>, DeployError> {
         let deadline = Instant::now() + Duration::from_secs(attempt.options.timeout_seconds.into());
         let project = &revision.project;
+        let settled = self.settled_start_times(project).await?;
         self.restore_images(revision).await?;
         self.clean_up_replacements(deadline).await?;
         self.undo_pause_and_stop(project, deadline).await?;
         // They are removed only at the end, since a rollback needs their anonymous volumes.
         self.control_orphans("stop", project, deadline).await?;
         self.hand_over_names(project).await?;
+        self.check_mounts(project)?;
         let started = self.compose.up(project, &revision.env, &attempt.recreate, deadline).await;
         if let Err(DeployError::Revision(failure)) = started {
             // Compose's exit code does not say which service it waited for.
-            return Err(DeployError::Revision(match assess(project, &self.containers().await?) {
+            let containers = self.containers().await?;
+            // If Compose has failed for a reason of its own, a service that is still starting is not to blame.
+            let has_waited = failure.exit_code.is_none() || containers.iter().any(ServiceContainer::is_failing);
+            return Err(DeployError::Revision(match assess(project, &containers) {
+                StackHealth::Failed(found) => found,
                 // A service that has not started may only have been waiting for the one that failed.
-                StackHealth::Failed(found) | StackHealth::Waiting(found) if found.cause != FailureCause::Start => found,
+                StackHealth::Waiting(found) if has_waited && found.cause != FailureCause::Start => found,
                 _ => failure,
             }));
         }
         started?;
-        let containers =
-            self.wait_until_healthy(project, deadline, matches!(attempt.phase, DeployPhase::Starting)).await?;
+        let mut containers = self.containers().await?;
+        if settled.is_some_and(|times| assess(project, &containers) == StackHealth::Healthy(times)) {
+            self.compose.log("No container has changed.");
+        } else {
+            let may_give_way = matches!(attempt.phase, DeployPhase::Starting);
+            containers = self.wait_until_healthy(project, deadline, may_give_way).await?;
+        }
         // A name with a digest cannot move.
         let can_move = |container: &ServiceContainer| {
             let name = &container.config.image;
@@ -478,6 +513,21 @@ impl Stack {
                 && !name.starts_with("sha256:")
         };
         Ok(containers.into_iter().filter(can_move).map(|container| (container.config.image, container.image)).collect())
+    }
+
+    /// Returns the services' start times, if a deploy of the same files found them healthy, and they have worked ever since.
+    async fn settled_start_times(&self, project: &Project) -> Result<Option<Vec<String>>, Failure> {
+        let was_healthy = matches!(self.record.last_order, Some((_, StackOutcome::Healthy)));
+        if !was_healthy || !self.directory.is_redeploying() {
+            return Ok(None);
+        }
+        let containers = self.containers().await?;
+        let is_settled =
+            |one: &ServiceContainer| one.restart_count == 0 && self.record.containers.contains_key(&one.id);
+        Ok(match assess(project, &containers) {
+            StackHealth::Healthy(start_times) if containers.iter().all(is_settled) => Some(start_times),
+            _ => None,
+        })
     }
 
     /// If Compose was cut off while it recreated a container, its next run would fail on the new one's name, or leave that.
@@ -585,7 +635,7 @@ impl Stack {
         let finished = finished.map(|one| one.config.labels.service.clone()).collect();
         self.save(StackRecord {
             finished,
-            previous: self.record.previous_of(&revision),
+            previous: self.record.previous_of(&revision, self.directory.is_redeploying()),
             current: Some(revision),
             attempt: None,
             recreate: if is_healthy { BTreeSet::new() } else { attempt.recreate.clone() },
@@ -596,6 +646,11 @@ impl Stack {
             ..StackRecord::default()
         })?;
         self.directory.commit()?;
+        // Otherwise a container of any earlier revision may be left.
+        if is_healthy {
+            let revisions = self.record.current.iter().chain(&self.record.previous);
+            self.directory.prune_signed_copies(&revisions.flat_map(|it| it.project.mount_sources()).collect());
+        }
         // After a failure the owner may go back to those services, and would miss their anonymous volumes.
         if was_healthy {
             // They are stopped, and the next deploy tries again.

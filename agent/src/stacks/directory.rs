@@ -6,6 +6,7 @@
 //!   .state/NAME/files.json        what deploys wrote, and the open change
 //!   .state/NAME/contents/SHA256   both versions of each file in the open change
 //!   .state/NAME/archives/SHA256   the current revision and the previous one, as they were signed
+//!   .state/NAME/signed/SHA256     the secrets and configs that containers mount, where none can replace them
 //!   .state/NAME/originals/PATH    the files that an adoption has overwritten
 //! ```
 //!
@@ -27,7 +28,7 @@ use lucia_proto::base::bounded::Version;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::json;
 use lucia_proto::base::limits::{JSON_DEPTH_MAX, ORDER_FILE_MAX, STACK_BYTES_MAX};
-use lucia_proto::stacks::files::StackFiles;
+use lucia_proto::stacks::files::{StackFile, StackFiles};
 use lucia_proto::stacks::names::{StackName, StackPath};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
@@ -37,6 +38,7 @@ use crate::host::mounts::find_mount_in;
 use crate::host::root::Root;
 
 const STATE: &str = ".state";
+const SIGNED: &str = "signed";
 const RECORD: &str = "files.json";
 /// Several times what the most files with the longest paths need.
 const RECORD_MAX: usize = 16 << 20;
@@ -125,8 +127,8 @@ impl FileState {
     }
 
     /// A replaced file keeps its owner and mode, which its service may have set and may depend on.
-    fn replacing(before: Option<Self>, wanted: FileVersion, new_mode: u32) -> Self {
-        let (mode, owner) = before.map_or((new_mode, None), |before| (before.mode, before.owner));
+    fn replacing(before: Option<Self>, wanted: FileVersion) -> Self {
+        let (mode, owner) = before.map_or((0o644, None), |before| (before.mode, before.owner));
         let mode = if wanted.executable { mode | 0o100 | (mode & 0o044) >> 2 } else { mode & 0o666 };
         Self { sha256: wanted.sha256, mode, owner }
     }
@@ -276,6 +278,44 @@ impl StackDirectory {
         let _ = self.archives.remove_pending_files(usize::MAX);
     }
 
+    /// Returns where [`Self::store_signed_copies`] puts a file.
+    pub(super) fn signed_copy_path(&self, file: &StackFile) -> PathBuf {
+        self.state.path().join(SIGNED).join(signed_copy_name(file))
+    }
+
+    /// Writes those of the files whose copies are `mounted`.
+    pub(super) fn store_signed_copies(&self, files: &StackFiles, mounted: &BTreeSet<PathBuf>) -> Result<(), Failure> {
+        for (path, file) in files.iter().filter(|(_, file)| mounted.contains(&self.signed_copy_path(file))) {
+            let signed = self.state.create_subdir(&FileName::new(SIGNED)?, DirRules::private())?;
+            let name = FileName::new(&signed_copy_name(file))?;
+            // Some services insist on a key that only they can read. In an adopted directory, we have made files private ourselves.
+            let is_ours =
+                |uid| self.is_adopted() && (uid == 0 || self.path().metadata().is_ok_and(|top| top.uid() == uid));
+            match self.tree.read(path.as_str(), FILE_MAX)? {
+                TreeEntry::File(_, found) if found.mode() & 0o004 == 0 && !is_ours(found.uid()) => {
+                    signed.replace_like(&name, &file.bytes, &found)?;
+                }
+                _ => signed.replace(&name, &file.bytes, if file.is_executable { 0o755 } else { 0o644 })?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes all other copies. One that stays is removed after the next deploy.
+    pub(super) fn prune_signed_copies(&self, mounted: &BTreeSet<PathBuf>) {
+        let Ok(signed) = PrivateDir::open(&self.state.path().join(SIGNED), DirRules::private()) else { return };
+        let names = signed.list(usize::MAX).into_iter().flatten();
+        for name in names.filter(|name| !mounted.contains(&signed.entry_path(name))) {
+            let _ = signed.remove_if_exists(&name);
+        }
+        let _ = signed.remove_pending_files(usize::MAX);
+    }
+
+    /// Returns whether the open change is to the very files that are deployed.
+    pub(super) fn is_redeploying(&self) -> bool {
+        self.record.change.as_ref().is_some_and(|change| change.wanted == self.record.deployed)
+    }
+
     /// Returns the directory for the stack's other state, which no container has mounted.
     pub(super) const fn state_dir(&self) -> &PrivateDir {
         &self.state
@@ -299,8 +339,22 @@ impl StackDirectory {
             let wanted = plan.change.wanted.get(path).copied();
             let adopted = found.as_ref().filter(|_| overwrite == Overwrite::Adopted).map(|(state, _)| state.version());
             let deployed = self.record.deployed.get(path).copied().or(adopted);
+            // Other users may be able to enter an adopted directory.
+            let is_private = self.is_adopted() && files.get(path).is_some_and(|file| file.is_secret);
+            let hide =
+                |state: FileState| FileState { mode: state.mode & if is_private { 0o700 } else { 0o777 }, ..state };
             match decide(deployed, on_disk, wanted, overwrite != Overwrite::Nothing) {
-                Ok(FileAction::Leave) => continue,
+                Ok(FileAction::Leave) => {
+                    if let Some((before, bytes)) = found.filter(|(state, _)| hide(*state) != *state) {
+                        plan.contents.insert(before.sha256, bytes);
+                        plan.change.steps.push(FileStep {
+                            path: path.clone(),
+                            before: Some(before),
+                            after: Some(hide(before)),
+                        });
+                    }
+                    continue;
+                }
                 Ok(FileAction::Write) => {}
                 Ok(FileAction::Remove) => removed.extend([path.as_str()]),
                 Err(conflict) => {
@@ -309,10 +363,7 @@ impl StackDirectory {
                 }
             }
             let before = found.as_ref().map(|(state, _)| *state);
-            // Other users may be able to enter an adopted directory.
-            let is_private = self.is_adopted() && files.get(path).is_some_and(|file| file.is_secret);
-            let after =
-                wanted.map(|wanted| FileState::replacing(before, wanted, if is_private { PRIVATE } else { 0o644 }));
+            let after = wanted.map(|wanted| hide(FileState::replacing(before, wanted)));
             plan.contents.extend(found.map(|(state, bytes)| (state.sha256, bytes)));
             plan.contents.extend(after.zip(files.get(path)).map(|(state, file)| (state.sha256, file.bytes.clone())));
             plan.change.steps.push(FileStep { path: path.clone(), before, after });
@@ -486,6 +537,10 @@ fn open_tree(stacks: &PrivateDir, name: &FileName, adopted: Option<&str>) -> Res
         return Err(Failure::new(format!("the stack's adopted directory is gone; on the node, run: mkdir -p {path}")));
     }
     Ok(FileTree::open(path)?)
+}
+
+fn signed_copy_name(file: &StackFile) -> String {
+    format!("{}{}", Digest::of(&file.bytes), if file.is_executable { "-x" } else { "" })
 }
 
 fn content_name(sha256: &Digest) -> Result<FileName, Failure> {

@@ -16,6 +16,15 @@ pub(super) enum StackHealth {
 }
 
 pub(super) fn assess(project: &Project, containers: &[ServiceContainer]) -> StackHealth {
+    // Compose gives up at such a container, so the state of the others says nothing.
+    let could_not_start = |one: &&ServiceContainer| {
+        matches!(one.state.status.as_str(), "created" | "exited")
+            && !one.state.error.is_empty()
+            && project.services.contains_key(&one.config.labels.service)
+    };
+    if let Some(container) = containers.iter().find(could_not_start) {
+        return StackHealth::Failed(FailureCause::Start.in_service(&container.config.labels.service, None));
+    }
     let (mut start_times, mut waiting) = (Vec::new(), None);
     for (name, service) in &project.services {
         let own: Vec<_> = containers.iter().filter(|container| container.config.labels.service == *name).collect();

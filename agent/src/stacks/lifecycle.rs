@@ -1,5 +1,6 @@
 //! Starting, stopping and removing a stack. Each can be repeated after a crash.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use lucia_daemon::failure::Failure;
@@ -25,6 +26,9 @@ impl Stack {
         };
         if self.has_foreign_project().await? {
             return Ok(self.fail(order, self.foreign_project_cause()));
+        }
+        if let Err(error) = self.check_mounts(&revision.project) {
+            return Ok(self.fail(order, self.classify_error(error).await?));
         }
         let (options, recreate) =
             (DeployOptions { timeout_seconds, ..Default::default() }, self.record.recreate.clone());
@@ -75,6 +79,7 @@ impl Stack {
             ..StackRecord::default()
         })?;
         self.compose.remove_project_files();
+        self.directory.prune_signed_copies(&BTreeSet::new());
         if !self.directory.is_adopted() {
             let plan = match self.directory.plan(&StackFiles::default(), Overwrite::Nothing) {
                 Ok(plan) => plan,

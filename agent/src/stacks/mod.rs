@@ -8,6 +8,7 @@
 //! | `project` | the Compose project as Compose has resolved it |
 //! | [`record`] | what the node remembers about a stack |
 //! | `compose` | the Docker and Compose commands |
+//! | `tampering` | whether a container or a local user could decide what is mounted |
 //! | `health` | whether the services work |
 //! | [`deploy`] | the steps of a deploy and its rollback, which go on after a crash |
 //! | `lifecycle` | starting, stopping and removing |
@@ -23,3 +24,4 @@ pub mod monitor;
 pub mod outcome;
 mod project;
 pub mod record;
+mod tampering;

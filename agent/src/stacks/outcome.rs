@@ -76,7 +76,7 @@ pub enum FailureCause {
     Volume(String),
     /// The node has as many stacks as it can report.
     TooMany,
-    /// The download, the disk or Docker failed, as the agent words it.
+    /// The download, the disk or Docker failed, or the node has refused the revision, as the agent words it.
     Node(String),
     /// Compose could not stop or remove the containers.
     Stop,
@@ -100,6 +100,42 @@ pub enum FailureCause {
     Exited,
     /// A service was not healthy in time.
     Unhealthy,
+}
+
+/// Why the node does not start a revision that Compose accepts. A path can quote a secret, so only the log names it.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+pub(super) enum Refusal {
+    #[error(
+        "a mount inside the stack's directory leads out of it through a link. Find out who made the link, and remove it; \
+         to mount another directory, give its absolute path"
+    )]
+    EscapingMount,
+    #[error(
+        "a mount outside the stack's directory does not exist on the node, and is not deployed. Move it inside, or create \
+         it on the node"
+    )]
+    MissingMount,
+    #[error(
+        "a volume exists with other driver options, and Docker cannot change them. Give it a new name in the Compose \
+         file, or restore its options"
+    )]
+    ChangedVolume,
+    #[error(
+        "a user outside the group docker can change the project's directory, or one above it. Make root its owner and \
+         only writer; or move the project to /srv, and run docker compose up -d --force-recreate there before you adopt it"
+    )]
+    ForeignDirectory,
+    #[error(
+        "the node has no Compose project of this name to adopt. Run docker compose ls --all there, and give the \
+         project's name with --name"
+    )]
+    NothingToAdopt,
+}
+
+impl From<Refusal> for StepFailure {
+    fn from(refusal: Refusal) -> Self {
+        FailureCause::Node(refusal.to_string()).into()
+    }
 }
 
 impl StackOutcome {
@@ -191,7 +227,7 @@ impl fmt::Display for StepFailure {
             FailureCause::Pull => write!(f, "the image of {service} could not be pulled"),
             FailureCause::Build => write!(f, "the image of {service} could not be built"),
             FailureCause::RestoreImage => f.write_str("an image of the earlier revision is no longer on the node"),
-            FailureCause::Start => write!(f, "{service} could not be started, as when a port is taken or a share is unreachable"),
+            FailureCause::Start => write!(f, "{service} could not be started, as when a port is taken, a user is unknown or a share is unreachable"),
             FailureCause::Exited => write!(f, "{service} exited"),
             FailureCause::Unhealthy => write!(f, "{service} did not become healthy in time"),
         }?;

@@ -4,7 +4,7 @@
 //! and could otherwise add a privileged service to the next deploy.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 
 use lucia_proto::base::digest::Digest;
 use lucia_proto::stacks::names::StackPath;
@@ -51,6 +51,10 @@ impl Service {
 
     pub(super) fn container_name(&self) -> Option<&str> {
         self.text("container_name")
+    }
+
+    pub(super) fn platform(&self) -> Option<&str> {
+        self.text("platform")
     }
 
     pub(super) fn is_built(&self) -> bool {
@@ -146,6 +150,35 @@ impl Project {
         self.seccomp_profiles.iter().map(|(sha256, profile)| (sha256.to_string(), profile.replace("$$", "$")))
     }
 
+    /// Has each secret and config that is a file in `directory` mounted from where `find_copy` says, if anywhere.
+    pub(super) fn mount_copies(&mut self, directory: &Path, find_copy: impl Fn(&str) -> Option<PathBuf>) {
+        for file in self.secrets.values_mut().chain(self.configs.values_mut()).filter_map(|it| it.get_mut("file")) {
+            let copy = parse_host_path(file).and_then(|path| find_copy(path.strip_prefix(directory).ok()?.to_str()?));
+            if let Some(copy) = copy {
+                *file = copy.display().to_string().into();
+            }
+        }
+    }
+
+    /// Returns every path of the node that a container gets: binds, secrets, configs, and the devices of volumes.
+    pub(super) fn mount_sources(&self) -> impl Iterator<Item = PathBuf> {
+        let binds = self.services.values().flat_map(|it| it.items("volumes")).filter_map(|mount| mount.get("source"));
+        let files = self.secrets.values().chain(self.configs.values()).filter_map(|it| it.get("file"));
+        let bound = self.volumes().filter_map(|(_, volume)| volume.pointer("/driver_opts/device"));
+        binds.chain(files).chain(bound).filter_map(parse_host_path)
+    }
+
+    /// Returns Docker's name and the driver's options for each volume that the project creates.
+    pub(super) fn volume_options(&self) -> impl Iterator<Item = (&str, BTreeMap<String, String>)> {
+        let external = self.external_volumes();
+        self.volumes().filter_map(move |(_, volume)| {
+            let name = volume.get("name")?.as_str().filter(|name| !external.contains(*name))?;
+            let options = volume.get("driver_opts").and_then(Value::as_object).into_iter().flatten();
+            let unescape = |(key, value): (&String, &Value)| Some((key.clone(), value.as_str()?.replace("$$", "$")));
+            Some((name, options.filter_map(unescape).collect()))
+        })
+    }
+
     fn volumes(&self) -> impl Iterator<Item = (&String, &Value)> {
         self.rest.get("volumes").and_then(Value::as_object).into_iter().flatten()
     }
@@ -186,9 +219,7 @@ impl Project {
         let changed_paths: Vec<PathBuf> = changed.iter().map(|path| directory.join(path.as_str())).collect();
         // A mount of `/` also contains the file, and has nothing to do with it.
         let has_changed_file = |source: Option<&Value>| {
-            // Compose doubles a `$` in its output.
-            let source = source.and_then(Value::as_str).map(|source| PathBuf::from(source.replace("$$", "$")));
-            let source = source.filter(|source| source.starts_with(directory));
+            let source = source.and_then(parse_host_path).filter(|source| source.starts_with(directory));
             source.is_some_and(|source| changed_paths.iter().any(|path| path.starts_with(&source)))
         };
         let has_changed_definition =
@@ -207,6 +238,18 @@ impl Project {
         };
         self.services.iter().filter(|(_, service)| is_stale(service)).map(|(name, _)| name.as_str()).collect()
     }
+}
+
+/// Reads an absolute path as Docker does, which drops each `..` before it follows links. Compose doubles a `$` in its output.
+fn parse_host_path(value: &Value) -> Option<PathBuf> {
+    let (text, mut path) = (value.as_str().filter(|text| text.starts_with('/'))?.replace("$$", "$"), PathBuf::new());
+    for part in Path::new(&text).components() {
+        match part {
+            Component::ParentDir => drop(path.pop()),
+            part => path.push(part),
+        }
+    }
+    Some(path)
 }
 
 /// Returns the path, relative to `directory`, of the profile that a `security_opt` names there.

@@ -181,10 +181,12 @@ impl StackRecord {
         }
     }
 
-    /// Returns what becomes the previous revision when `next` becomes the current one.
-    pub(super) fn previous_of(&self, next: &Revision) -> Option<Revision> {
+    /// Returns what becomes the previous revision when `next` becomes the current one. With the current one's files
+    /// and images, `next` only takes its place.
+    pub(super) fn previous_of(&self, next: &Revision, has_same_files: bool) -> Option<Revision> {
+        let current = self.current.iter().filter(|it| !has_same_files || it.healthy_images != next.healthy_images);
         let is_earlier = |one: &&Revision| one.order != next.order && one.order.signed_at <= next.order.signed_at;
-        let mut earlier = self.current.iter().chain(&self.previous).filter(is_earlier);
+        let mut earlier = current.chain(&self.previous).filter(is_earlier);
         earlier.find(|revision| revision.healthy_images.is_some()).cloned()
     }
 

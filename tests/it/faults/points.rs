@@ -255,7 +255,7 @@ pub(crate) const WRITES: &[(&str, usize)] = &[
     // `policy allow|two-owners|forbid`: the agent's own tests walk it.
     ("agent/src/owners/policy/edit.rs", 1),
     // agent/src/stacks/directory/tests.rs and tests/it/system/stacks walk them.
-    ("agent/src/stacks/directory.rs", 13),
+    ("agent/src/stacks/directory.rs", 16),
     ("agent/src/stacks/record.rs", 2),
     // Replaces text, not a file.
     ("agent/src/stacks/project.rs", 1),

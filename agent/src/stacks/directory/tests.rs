@@ -195,6 +195,31 @@ fn crash_at_any_step_ends_in_one_revision() {
 }
 
 #[test]
+fn mounted_copy_survives_a_crash_at_any_step() {
+    let (old, new) = (revision(OLD), revision(NEW));
+    let is_finished_despite_crash_at = |nth| {
+        let scratch = Scratch::new();
+        let directory = deploy(&scratch, OLD).unwrap();
+        let [running, next] = [&old, &new].map(|files| directory.signed_copy_path(&files[".env"]));
+        let (only_running, both) = (BTreeSet::from([running.clone()]), BTreeSet::from([running.clone(), next]));
+        directory.store_signed_copies(&old, &only_running).unwrap();
+        assert_eq!(mode(&running), 0o644);
+        // A service may need a key that only it can read.
+        fs::set_permissions(directory.path().join(".env"), fs::Permissions::from_mode(0o600)).unwrap();
+        let armed = crash_point::crash_at(scratch.root().path(), nth);
+        let _ = [&old, &new].into_iter().try_for_each(|files| directory.store_signed_copies(files, &both));
+        let is_finished = armed.crashed().is_none();
+        drop(armed);
+        directory.prune_signed_copies(&only_running);
+        assert_eq!(fs::read_to_string(&running).unwrap(), "old secret");
+        assert_eq!(fs::read_dir(running.parent().unwrap()).unwrap().count(), 1);
+        assert!(!is_finished || mode(&running) == 0o600);
+        is_finished
+    };
+    assert!((0..200).find(|nth| is_finished_despite_crash_at(*nth)).unwrap() > 5);
+}
+
+#[test]
 fn full_disk_at_any_write_leaves_the_old_revision() {
     let is_finished_despite_failure_of = |nth| {
         let scratch = Scratch::new();

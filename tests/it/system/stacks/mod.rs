@@ -1,5 +1,6 @@
 //! A node's deploys, against a real Docker, Compose and registry.
 
+mod guards;
 mod node;
 
 use std::time::Duration;
@@ -118,6 +119,7 @@ async fn containers_are_those_that_compose_itself_would_make() {
         ("more/compose.yaml", more),
         ("prod.yml", UNUSUAL_PROJECT),
     ]);
+    sh("mkdir -m 700 /var/lib/lucia/stacks /var/lib/lucia/stacks/shared");
     assert_eq!(deploy(&files, OPTIONS).await, Healthy);
     let before = containers();
     sh(&format!("cd {DIRECTORY}; HOME=/root USER=root docker compose up -d"));
@@ -341,6 +343,50 @@ async fn rollback_restores_image_files_and_secrets_but_not_data() {
     assert_eq!(deploy(&shop("", "5", &[]), OPTIONS).await, Failed(exited), "a migration may have run");
     assert_eq!((sh(&format!("cat {DIRECTORY}/data/rows")), containers().len()), ("121345".into(), 2));
     assert!(containers()[0].starts_with("shop-added-1 exited"));
+}
+
+#[tokio::test]
+async fn deploy_that_changes_nothing_is_no_revision() {
+    if !is_on_node() {
+        return;
+    }
+    sh(START_REGISTRY);
+    sh("cp -r /srv/login /root/.docker; name=localhost:5000/web; image $name 1; docker push $name");
+    let web = service("web", "true", "image: 'localhost:5000/web', pull_policy: missing, volumes: [./conf:/conf]");
+    let (first, second) = (revision(&web, &[("conf", "1")]), revision(&web, &[("conf", "2")]));
+    let update = DeployOptions { update_images: true, ..OPTIONS };
+    assert_eq!([deploy(&first, OPTIONS).await, deploy(&second, OPTIONS).await], [Healthy, Healthy]);
+
+    let mut last = next_order();
+    for options in [OPTIONS, update, update] {
+        last = next_order();
+        let mut stack = open();
+        assert_eq!(stack.deploy(last, id_of(&second), &second, options, async { Ok(()) }).await.unwrap(), Healthy);
+        assert!(
+            stack.read_log().unwrap().ends_with(
+                b"No container has changed.
+"
+            ),
+            "it has nothing to wait for"
+        );
+    }
+    assert_eq!(open().revision_before(last.signed_at), Some((id_of(&first), false)));
+
+    sh("name=localhost:5000/web; old=$(docker images -q $name)
+        image $name 2; docker push $name; docker tag $old $name");
+    let before = next_order();
+    assert_eq!((deploy(&second, update).await, read_in("web", "/version")), (Healthy, "2".into()));
+    assert_eq!(open().revision_before(before.signed_at), Some((id_of(&second), false)));
+}
+
+#[tokio::test]
+async fn service_that_cannot_start_is_the_one_named() {
+    if !is_on_node() {
+        return;
+    }
+    let sound = service("api", "true", "healthcheck: {test: 'true', interval: 1h}");
+    let outcome = deploy(&revision(&(sound + &service("db", "true", "user: nosuchuser")), &[]), OPTIONS).await;
+    assert_eq!(outcome, Failed(failure(FailureCause::Start, "db", None)));
 }
 
 #[tokio::test]

@@ -188,7 +188,8 @@ fn check_restore_rolls_nothing_back(fleet: &Quickstart, server: &Node) {
 fn check_update(fleet: &Quickstart, server: &Node) {
     let is_newer = "docker exec shop-web-1 test -e /newer";
     sh(server, "touch /srv/image/newer; tar -C /srv/image -c . | docker import - app:1");
-    change_stack(fleet, 0, "update shop");
+    assert!(change_stack(fleet, 0, "update shop").contains("New images: app:1"));
+    assert!(change_stack(fleet, 0, "update shop").contains("No image has changed"));
     sh(server, is_newer);
     assert!(change_stack(fleet, 0, "rollback shop").contains("earlier images"));
     assert_exit(1, server, is_newer);
@@ -238,11 +239,9 @@ fn check_former_env_file_stays_secret(fleet: &Quickstart) {
     as_owner(fleet, 0, "echo A=1 >shop/production; echo 1 >shop/token");
     let shown = change_stack(fleet, 0, "deploy shop --node web-1 --env-file shop/production --secret token --no-wait");
     assert!(shown.contains("secrets/key, token"), "{shown}");
-    let shown = as_owner(fleet, 0, &luciactl_line("stack deploy shop --node web-1 --dry-run"));
-    assert!(
-        shown.contains(".env, production, secrets/key, token") && shown.contains("--env-file shop/production"),
-        "{shown}"
-    );
+    assert!(change_stack(fleet, 64, "deploy shop --node web-1").contains("--env-file shop/production"));
+    let shown = change_stack(fleet, 0, "deploy shop --node web-1 --env-file shop/.env --no-wait");
+    assert!(shown.contains(".env, production, secrets/key, token"), "{shown}");
     as_owner(fleet, 0, "rm shop/production shop/token");
 }
 
