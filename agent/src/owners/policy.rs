@@ -7,13 +7,14 @@ pub mod edit;
 use std::collections::{BTreeMap, BTreeSet};
 
 use lucia_daemon::failure::Failure;
+use lucia_daemon::text_file;
 use lucia_durable::{DirError, FileName};
 use lucia_proto::base::limits::SCRIPT_SECONDS_ALLOWED;
 use lucia_proto::base::names::AccountName;
 use lucia_proto::node::agent::{LEGACY_KINDS, node_order_kinds};
 use lucia_proto::node::logs::LogSource;
 use lucia_proto::node::queries::QueryKind;
-use lucia_proto::orders::{LaterKind, OrderKind};
+use lucia_proto::orders::OrderKind;
 use lucia_proto::owners::policy::{LenientPolicy, OrderPolicy, Rule};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
@@ -48,7 +49,7 @@ pub enum PolicyError {
 }
 
 /// The suggested fix.
-pub const POLICY_HINT: &str = "make /etc/lucia/agent-policy.toml a regular file that only root owns and can write, with lines such as `ssh-key \
+pub const POLICY_HINT: &str = "make /etc/lucia/agent-policy.toml a regular file that only root owns and can write, with lines such as `restart \
      = \"allow\"` (see `lucia-node-agent policy default`). Until then SSH keys stay, and new orders are refused";
 
 /// The policy in force and, if it cannot be read, the reason that it forbids everything.
@@ -178,14 +179,13 @@ pub fn read_text(root: &Root) -> Result<Option<String>, PolicyError> {
     let name = FileName::new(NAME).map_err(|_| form("no file name"))?;
     let bytes = etc::read_managed_file(&dir, &name, FILE_SIZE_MAX, MODE)
         .map_err(|error| PolicyError::Untrusted(error.into()))?;
-    bytes.map(|bytes| String::from_utf8(bytes).map_err(|_| form("not UTF-8"))).transpose()
+    bytes.map(|bytes| text_file::decode(&bytes).map_err(|error| form(&error.to_string()))).transpose()
 }
 
 /// Keeps the part that applies to this agent. An order that restores a newer agent must not be refused because the
 /// policy names that agent's kinds.
 fn restrict_to_known_kinds(file: PolicyFile) -> Policy {
-    let PolicyFile { rules, local_accounts, queries, logs, script_seconds_max } = file;
-    let kinds: Vec<String> = rules.unknown_kinds().map(LaterKind::to_string).collect();
+    let PolicyFile { rules, local_accounts, queries, logs, script_seconds_max, unknown_kinds: kinds } = file;
     if rules.default_rule() != Rule::Forbid && !kinds.is_empty() {
         return Policy::forbid_all_after_error(PolicyError::UnknownKindsWithDefault(kinds));
     }
@@ -200,6 +200,8 @@ struct PolicyFile {
     queries: BTreeSet<QueryKind>,
     logs: Vec<LogSource>,
     script_seconds_max: u32,
+    /// Each with its line, since it may be a typo.
+    unknown_kinds: Vec<String>,
 }
 
 /// The keys of [`PolicyTables`]. All others are rules.
@@ -230,18 +232,19 @@ fn parse(text: &str) -> Result<PolicyFile, PolicyError> {
     if text.len() as u64 > FILE_SIZE_MAX {
         return Err(PolicyError::Invalid(format!("larger than {FILE_SIZE_MAX} bytes")));
     }
+    let line_at = |offset: usize| text.bytes().take(offset).filter(|byte| *byte == b'\n').count() + 1;
     let invalid_at = |offset: usize, error: &toml::de::Error| {
-        let line = text.bytes().take(offset).filter(|byte| *byte == b'\n').count() + 1;
-        PolicyError::Invalid(format!("line {line}: {}", first_line(error.message())))
+        PolicyError::Invalid(format!("line {}: {}", line_at(offset), first_line(error.message())))
     };
     let invalid = |error: toml::de::Error| invalid_at(error.span().map_or(0, |span| span.start), &error);
     let PolicyTables { ssh_keys, scripts, asks: queries } = toml::from_str(text).map_err(invalid)?;
     let entries: BTreeMap<Spanned<String>, toml::Value> = toml::from_str(text).map_err(invalid)?;
-    let mut table = toml::Table::new();
+    let (mut table, mut unknown_kinds) = (toml::Table::new(), Vec::new());
     for (key, rule) in entries.into_iter().filter(|(key, _)| !TABLES.contains(&key.get_ref().as_str())) {
         // One at a time, because a value that was parsed has lost its place in the text.
         let (offset, one) = (key.span().start, toml::Table::from_iter([(key.into_inner(), rule)]));
-        one.clone().try_into::<LenientPolicy>().map_err(|error| invalid_at(offset, &error))?;
+        let LenientPolicy(rule) = one.clone().try_into().map_err(|error| invalid_at(offset, &error))?;
+        unknown_kinds.extend(rule.unknown_kinds().map(|kind| format!("{kind} in line {}", line_at(offset))));
         table.extend(one);
     }
     let script_seconds_max = scripts.and_then(|table| table.max_timeout_seconds).unwrap_or(SCRIPT_SECONDS_ALLOWED);
@@ -258,6 +261,7 @@ fn parse(text: &str) -> Result<PolicyFile, PolicyError> {
         queries,
         logs,
         script_seconds_max,
+        unknown_kinds,
         local_accounts: ssh_keys.unwrap_or_default().local_accounts,
     })
 }
