@@ -401,3 +401,19 @@ fn read_files(dir: &PrivateDir, to_part: fn(FileName) -> Part) -> Result<Vec<(Pa
     }
     Ok(files)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn local_backup_leaves_room_for_the_site() {
+        let dir = crate::fixture::Scratch::new();
+        check_room(dir.path(), None).unwrap();
+        let (last, disk) = (dir.path().join("last"), statvfs(dir.path()).unwrap());
+        // A sparse file, so large that other tests cannot free enough meanwhile.
+        let size = disk.blocks() * disk.fragment_size() - LOCAL_RESERVE / 2;
+        std::fs::File::create(&last).unwrap().set_len(size).unwrap();
+        assert!(check_room(dir.path(), Some(&last)).is_err());
+    }
+}
