@@ -9,7 +9,7 @@ use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::labels::LABELS_MAX;
 use lucia_proto::base::limits::{ORDER_LIFETIME_MAX, ORDER_NODES_MAX};
 use lucia_proto::base::names::Hostname;
-use lucia_proto::base::text::pluralize;
+use lucia_proto::base::text::{escape, pluralize};
 use lucia_proto::orders::{Body, LabelNodes, OrderKind};
 use lucia_proto::register::{Register, RegisteredNode};
 
@@ -116,15 +116,20 @@ pub(super) async fn show_or_change_labels(session: &Session, args: LabelArgs) ->
     let changed = if change.nodes.is_empty() { None } else { apply(session, &[change], &fleet, true).await? };
     let current = changed.as_ref().unwrap_or(&register);
     let labels_of = |node: &RegisteredNode| current.node(&node.id()).and_then(|node| node.labels.clone());
-    nodes.into_iter().try_for_each(|node| print_labels(session, &labels_of(node).unwrap_or_default()))
+    let name = |node: &RegisteredNode| (nodes.len() > 1).then(|| node.hostname.to_string());
+    nodes.iter().try_for_each(|node| print_labels(session, name(node), &labels_of(node).unwrap_or_default()))
 }
 
 async fn show_labels(session: &Session, names: &[&str]) -> Result<(), Failure> {
     let fleet = session.client.fetch_nodes().await?.nodes;
     let ids = names.iter().map(|name| resolve_by_name(&fleet, name)).collect::<Result<Vec<_>, _>>()?;
     let rows = session.client.fetch_label_rows().await?;
-    for row in ids.iter().map(|id| rows.iter().find(|row| row.node_id == *id)) {
-        print_labels(session, &row.map(|row| row.labels.clone()).unwrap_or_default())?;
+    for (name, row) in names.iter().zip(ids.iter().map(|id| rows.iter().find(|row| row.node_id == *id))) {
+        print_labels(
+            session,
+            (names.len() > 1).then(|| escape(name)),
+            &row.map(|row| row.labels.clone()).unwrap_or_default(),
+        )?;
         if row.is_some_and(|row| row.unconfirmed) {
             print_note("No owner has signed these labels yet. Run: luciactl nodes label --confirm");
         }
@@ -190,8 +195,12 @@ async fn apply(
     Ok(Some(trust::wait_for_register(client, WORKER_WAIT, is_done).await.ok_or(LabelError::Pending)?))
 }
 
-fn print_labels(session: &Session, labels: &Labels) -> Result<(), Failure> {
-    session.out.print(labels, || if labels.is_empty() { "No labels.\n".to_owned() } else { format!("{labels}\n") })
+/// `name` tells several nodes apart.
+fn print_labels(session: &Session, name: Option<String>, labels: &Labels) -> Result<(), Failure> {
+    let name = name.map(|name| format!("{name}: ")).unwrap_or_default();
+    session
+        .out
+        .print(labels, || if labels.is_empty() { format!("{name}No labels.\n") } else { format!("{name}{labels}\n") })
 }
 
 fn parse_label_changes(changes: &[String]) -> Result<LabelNodes, BadLabels> {
