@@ -192,6 +192,8 @@ impl Failure {
 
 /// The code of a declined confirmation, whose message already says that nothing was done.
 pub(crate) const NOT_CONFIRMED: &str = "not_confirmed";
+/// The code of an order that is signed, and still open on some node.
+pub(crate) const JOB_PENDING: &str = "job_pending";
 
 #[cfg(test)]
 mod tests {

@@ -35,7 +35,7 @@ use crate::orders::order::draft_state_orders;
 use crate::orders::state_orders::{self, KnownOrder};
 use crate::orders::{sign, worker_time};
 use crate::output::{TerminalError, print_note};
-use crate::problem::{FAILED, Failure, NOT_CONFIRMED, NOT_FOUND, problems};
+use crate::problem::{FAILED, Failure, JOB_PENDING, NOT_CONFIRMED, NOT_FOUND, problems};
 use crate::select::OneNode;
 use crate::select::registered::{fetch_row, find_member};
 use crate::session::Session;
@@ -227,6 +227,11 @@ async fn sign_inheritance(
     let (mut failed, mut skipped) = (0, 0);
     let mut note_outcome = |outcome: Result<(), Failure>| match outcome {
         Err(failure) if matches!(failure.downcast_ref(), Some(TerminalError::NobodyToAsk)) => Err(failure),
+        // It is signed, and runs once the node is online.
+        Err(failure) if failure.code() == JOB_PENDING => {
+            print_note(&failure.message());
+            Ok(())
+        }
         Err(failure) if failure.code() != NOT_CONFIRMED => {
             failed += 1;
             print_note(&failure.message());

@@ -26,7 +26,7 @@ use crate::call_error::{CallError, malformed_response};
 use crate::encryption;
 use crate::output::text::{abbreviated_list, format_update_facts};
 use crate::output::{print_note, write_stdout};
-use crate::problem::{FAILED, Failure, NOT_FOUND, Problem as _, UNAVAILABLE, USAGE, problems};
+use crate::problem::{FAILED, Failure, JOB_PENDING, NOT_FOUND, Problem as _, UNAVAILABLE, USAGE, problems};
 use crate::select::registered::matches_node_code;
 use crate::session::Session;
 
@@ -55,7 +55,7 @@ problems! {
         NotDone(nodes: String, retry: String) = "job_not_done", NOT_DONE, ["the order was not completed on {nodes}"], ["{retry}"];
         Lost(nodes: String, retry: String) = "job_not_done", NOT_DONE,
             ["the result is unknown on {nodes}. The job may have run, so check that before you repeat it"], ["{retry}"];
-        Pending(code: VerificationCode, nodes: String) = "job_pending", NOT_DONE, ["the order is still open on {nodes}."],
+        Pending(code: VerificationCode, nodes: String) = JOB_PENDING, NOT_DONE, ["the order is still open on {nodes}."],
             ["To wait for it: luciactl orders result {code} --wait"];
         NotNamed(code: VerificationCode, node: String) = "not_found", NOT_FOUND, ["order {code} is not for {}", escape(node)],
             ["see luciactl orders result {code}"];
