@@ -139,9 +139,9 @@ node_root() {
   say "created it in $((SECONDS - start)) s, $(du -sm "$root" | cut -f1) MB"
 }
 
-# unpack_tool PACKAGE unpacks a server into target/tools. It is not installed, so no service starts.
+# unpack_tool PACKAGE [FILE] unpacks a server or library into target/tools. It is not installed, so no service starts.
 unpack_tool() {
-  [ -x "target/tools/usr/bin/$1" ] && return 0
+  [ -e "target/tools/usr/${2:-bin/$1}" ] && return 0
   local dir=target/tools.new
   rm -rf $dir && mkdir -p $dir/deb
   (cd $dir/deb && apt-get download -q "$1" >>../../setup.log 2>&1) || fail "cannot download $1; see target/setup.log"
@@ -296,6 +296,7 @@ if needs tests; then
   image_base target/image-base
   tool_root target/integrations trixie ansible-core,prometheus,pssh --variant=extract
   unpack_tool caddy
+  unpack_tool libfaketime share/doc/libfaketime
   unpack_tool prometheus-node-exporter
   python_tools schemathesis
   axe

@@ -227,32 +227,65 @@ fn removed_node_refuses_its_keys_after_a_power_cut() {
     on_both_suites("keys-power-cut", 3, |fleet| {
         allow_admin(fleet);
         grant(fleet, "alice", "fleet", "--all");
-        remove_while_off(fleet, "web-1", WEB_1, |_| ());
 
         // Without its record of starts, it looks like a clone after a reboot.
         let frozen = fleet.servers.get_mut("web-2").unwrap();
         sh(frozen, "systemctl stop lucia-node-agent; cd /var/lib/lucia/agent; rm starts.json *status.json");
         frozen.power_cycle().unwrap();
         eventually(&fleet.site, "luciactl nodes | grep 'web-2.*Frozen'");
-        remove_while_off(fleet, "web-2", WEB_2, |_| ());
+        remove_while_off(fleet, "web-2", WEB_2, |_| (), |_| ());
 
         // A tmpfs does not outlast the boot, so the agent must wait for it.
         sh(&fleet.servers["web-3"], "systemctl disable lucia-node-agent");
-        remove_while_off(fleet, "web-3", WEB_3, |server| {
-            sh(server, "! systemctl is-active lucia-node-agent && test -s /etc/ssh/lucia-authorized-keys/admin");
-            assert!(sh(server, FILL_THE_DISK).contains("No space left"));
-            sh(server, "systemctl start lucia-node-agent");
-        });
+        remove_while_off(
+            fleet,
+            "web-3",
+            WEB_3,
+            |_| (),
+            |server| {
+                sh(server, "! systemctl is-active lucia-node-agent && test -s /etc/ssh/lucia-authorized-keys/admin");
+                assert!(sh(server, FILL_THE_DISK).contains("No space left"));
+                sh(server, "systemctl start lucia-node-agent");
+            },
+        );
+
+        set_clocks_a_month_ahead(&fleet.servers["web-1"], "lucia-node-agent");
+        let pass_a_month = |fleet: &Quickstart| {
+            let units = "lucia-enrollment-worker lucia-controller";
+            set_clocks_a_month_ahead(&fleet.site, units);
+            sh(&fleet.site, &format!("systemctl daemon-reload && systemctl restart {units}"));
+            let is_later = "luciactl --json nodes | jq -e '.serverTime | fromdate > now + 30 * 86400'";
+            eventually(&fleet.site, &format!("{is_later} && luciactl nodes | grep 'web-1.*not yet withdrawn'"));
+        };
+        remove_while_off(fleet, "web-1", WEB_1, pass_a_month, |_| ());
     });
 }
 
-fn remove_while_off(fleet: &mut Quickstart, name: &str, address: &str, after_boot: impl FnOnce(&Node)) {
+/// From the next start of these units. Containers share the machine's clock.
+fn set_clocks_a_month_ahead(machine: &Node, units: &str) {
+    ok(machine.copy_tools("usr/lib/*-linux-gnu/faketime"));
+    let settings =
+        "LD_PRELOAD=$(echo /usr/lib/*/faketime/libfaketimeMT.so.1) FAKETIME=+31d FAKETIME_DONT_FAKE_MONOTONIC=1";
+    for unit in units.split(' ') {
+        let dir = format!("/etc/systemd/system/{unit}.service.d");
+        sh(machine, &format!("mkdir -p {dir} && echo \"[Service]\nEnvironment={settings}\" >{dir}/month.conf"));
+    }
+}
+
+fn remove_while_off(
+    fleet: &mut Quickstart,
+    name: &str,
+    address: &str,
+    meanwhile: impl FnOnce(&Quickstart),
+    after_boot: impl FnOnce(&Node),
+) {
     assert!(logs_in(fleet, "fleet", address), "{name}");
     fleet.servers.get_mut(name).unwrap().cut_power();
     run_as(fleet, "alice", 0, &format!("nodes remove {name} --yes"));
     let listed = run_as(fleet, "alice", 0, "nodes");
     assert!(listed.contains(name) && listed.contains("removed, access not yet withdrawn"), "{listed}");
     sh(&fleet.site, &format!("luciactl keys list {name} | grep fleet"));
+    meanwhile(fleet);
 
     fleet.servers.get_mut(name).unwrap().power_cycle().unwrap();
     let server = &fleet.servers[name];
