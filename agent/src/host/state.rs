@@ -105,7 +105,7 @@ impl StateFile {
     #[must_use]
     pub const fn newest_format(self) -> u64 {
         match self {
-            Self::Orders => 4,
+            Self::Orders => 5,
             Self::Key | Self::Installed => 2,
             _ => 1,
         }

@@ -7,6 +7,7 @@
 //! | [`job`] | orders that outlive the daemon: their states, their files and their process |
 //! | [`record`] | `orders.json`: states in force, and one-shot orders that leave something to do |
 
+mod cancel;
 mod clone_decision;
 mod exec;
 mod exec_stop;
@@ -80,7 +81,7 @@ macro_rules! executors {
 }
 
 executors! {
-    SshKey CloneDecision RemoveIdentity Rename ExecStop;
+    SshKey CloneDecision RemoveIdentity Rename ExecStop Cancel;
     jobs Exec Restart RestartService InstallUpdates UpdateAgent InstallRuntime Stack DeleteStackData;
     elsewhere Admit ReleaseLapse JoinToken Label Dismiss
 }

@@ -32,6 +32,8 @@ pub const WRITE_HINT: &str =
 const QUEUE_MAX: usize = 64;
 /// Bytes of the file that only revocations may use, so that they always fit.
 pub(crate) const REVOCATION_ROOM: usize = REVOCATIONS_MAX * 512;
+/// The format until the first cancellation, so that a node can return to an agent that does not know that kind.
+const FORMAT_WITHOUT_CANCELLATIONS: u64 = 4;
 /// How long a stop is remembered: twice the maximum lifetime of an order.
 const STOP_RETENTION: Duration = ORDER_LIFETIME_MAX.saturating_mul(2);
 
@@ -204,7 +206,7 @@ impl OrderRecord {
 
     const fn new(memory: OrderMemory, lost_at: Option<UnixTime>) -> Self {
         Self {
-            schema_version: StateFile::Orders.newest_format(),
+            schema_version: FORMAT_WITHOUT_CANCELLATIONS,
             memory,
             lost_at,
             is_loss_undated: false,
@@ -230,7 +232,7 @@ impl OrderRecord {
             Ok(Some(bytes)) => {
                 let old = json::from_slice::<RecordV1>(&bytes, NODE_ORDERS_MAX, JSON_DEPTH_MAX).map(Self::from);
                 match old.or_else(|_| json::from_slice(&bytes, NODE_ORDERS_MAX, JSON_DEPTH_MAX)) {
-                    Ok(record) => LoadedRecord::Found(Box::new(Self::into_newest_format(record))),
+                    Ok(record) => LoadedRecord::Found(Box::new(Self::into_present_format(record))),
                     Err(error) => broken(error.to_string()),
                 }
             }
@@ -280,6 +282,9 @@ impl OrderRecord {
         let mut next = self.clone();
         let order = next.memory.record_for_execution(verified)?;
         let change = order.dated_change();
+        if order.head().kind == OrderKind::Cancel {
+            next.schema_version = StateFile::Orders.newest_format();
+        }
         let plan = plan(order.body()).and_then(|plan| match plan {
             OrderPlan::Job if self.jobs.len() >= QUEUE_MAX => Err(OrderError::QueueFull),
             plan => Ok(plan),
@@ -323,8 +328,8 @@ impl OrderRecord {
     }
 
     /// Gives each key of version 0.3's whole sets its own entry in the log, older than any dated order.
-    fn into_newest_format(mut self) -> Self {
-        self.schema_version = StateFile::Orders.newest_format();
+    fn into_present_format(mut self) -> Self {
+        self.schema_version = self.schema_version.max(FORMAT_WITHOUT_CANCELLATIONS);
         for id in self.memory.take_revision_orders() {
             let Some(Body::SshKey(set)) = self.states.iter().find(|order| order.id() == id).and_then(verified_body)
             else {

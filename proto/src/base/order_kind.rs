@@ -70,6 +70,8 @@ order_kinds! {
     Label = "label";
     /// Stops waiting for a removed node's machine.
     Dismiss = "dismiss";
+    /// Nodes refuse a state order that they have not accepted yet.
+    Cancel = "cancel";
 }
 
 checked_text! {

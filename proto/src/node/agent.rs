@@ -92,18 +92,25 @@ impl std::fmt::Display for KeyStorage {
     }
 }
 
-/// Returns the kinds that a node executes.
+/// Returns the kinds that a node's policy has rules for.
 pub fn node_order_kinds() -> impl Iterator<Item = OrderKind> {
-    OrderKind::ALL.iter().copied().filter(|kind| kind.executors().contains(&Actor::Node))
+    OrderKind::with_rules().filter(|kind| kind.executors().contains(&Actor::Node))
 }
 
 /// Returns this agent version's features: its order and ask kinds, extensions, and held requests.
 #[must_use]
 pub fn supported_features() -> Features {
-    let words = node_order_kinds()
-        .map(OrderKind::as_str)
-        .chain(QueryKind::ALL.iter().map(|query| query.as_str()))
-        .chain([EXTENSIONS, REQUESTS, DETAILS, STATES, RUNTIME_CHECK, ENCRYPTED_STACKS, LABELS, WITHDRAWAL]);
+    let kinds = OrderKind::ALL.iter().filter(|kind| kind.executors().contains(&Actor::Node));
+    let words = kinds.map(|kind| kind.as_str()).chain(QueryKind::ALL.iter().map(|query| query.as_str())).chain([
+        EXTENSIONS,
+        REQUESTS,
+        DETAILS,
+        STATES,
+        RUNTIME_CHECK,
+        ENCRYPTED_STACKS,
+        LABELS,
+        WITHDRAWAL,
+    ]);
     let names: Vec<FeatureName> = words.filter_map(|word| word.parse().ok()).collect();
     Features::try_from(names).unwrap_or_default()
 }

@@ -120,6 +120,8 @@ pub trait OrderBody: Serialize + DeserializeOwned {
     const ACTORS: &'static [Actor];
     /// Whether its signer can choose code that runs as root on a node. The rule of `exec` then limits it too.
     const GIVES_ROOT: bool;
+    /// Whether each order of it is a revocation, so that a policy has no rule for it.
+    const ONLY_REVOKES: bool = false;
     /// How long a job may wait to start, unless its owner chooses otherwise.
     const DEFAULT_LIFETIME: Duration = ORDER_LIFETIME_MAX;
     /// Whether it names [`OrderBody::files`]. Its signer must have hashed those, so a passkey can never sign it.
@@ -161,7 +163,7 @@ pub trait OrderBody: Serialize + DeserializeOwned {
 
     /// Returns whether it only takes something away. The controller then needs one signature, whatever the policy.
     fn is_revocation(&self) -> bool {
-        false
+        Self::ONLY_REVOKES
     }
 
     /// Returns the name of the single node concerned. The owner saw this name, so the executor must verify it.

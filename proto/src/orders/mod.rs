@@ -47,6 +47,7 @@ pub use description::OrderDescription;
 pub use head::{BadSubject, ORDER_TAG, OrderHead, Subject, Terms};
 pub use id::OrderId;
 pub use kinds::admit::Admit;
+pub use kinds::cancel::CancelOrder;
 pub use kinds::clone_decision::{CloneDecision, Decision};
 pub use kinds::dismiss::DismissNode;
 pub use kinds::exec::{BadScript, Exec, Interpreter, Script, parse_script_seconds};
@@ -116,6 +117,11 @@ macro_rules! orders {
             #[must_use]
             pub const fn gives_root(self) -> bool {
                 match self { $(Self::$name => <$body>::GIVES_ROOT,)* }
+            }
+
+            /// Returns the kinds that a policy can restrict. See [`OrderBody::ONLY_REVOKES`].
+            pub fn with_rules() -> impl Iterator<Item = Self> {
+                Self::ALL.iter().copied().filter(|kind| !match kind { $(Self::$name => <$body>::ONLY_REVOKES,)* })
             }
 
             /// See [`OrderBody::HAS_FILES`].
@@ -270,4 +276,5 @@ orders! {
     JoinToken: JoinTokenOrder;
     Label: LabelNodes;
     Dismiss: DismissNode;
+    Cancel: CancelOrder;
 }

@@ -254,6 +254,9 @@ pub enum OrderRefusal {
     /// A later order about the same subject is in force.
     #[error("a later order about the same subject is in force")]
     Overridden,
+    /// A `cancel` order names it.
+    #[error("an owner has canceled this order")]
+    Canceled,
     /// A revocation is older than what it was meant to end.
     #[error("an order that was signed after this revocation is in force")]
     LaterGrant,
@@ -300,7 +303,7 @@ impl OrderRefusal {
             Self::AlreadyDone => OrderCode::AlreadyDone,
             Self::RefusedBefore(code) => *code,
             Self::AlreadyInForce => OrderCode::AlreadyInForce,
-            Self::Overridden => OrderCode::Overridden,
+            Self::Overridden | Self::Canceled => OrderCode::Overridden,
             Self::LaterGrant => OrderCode::LaterGrant,
             Self::WholeSet => OrderCode::NotPossible,
             Self::MemoryFull => OrderCode::MemoryFull,

@@ -2,9 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::id::OrderId;
 use super::refusal::OrderRefusal;
 use super::state::DatedChange;
 use crate::base::limits::{ORDER_SUBJECTS_MAX, REVOCATIONS_MAX};
+use crate::base::order_kind::OrderKind;
 use crate::base::time::UnixTime;
 
 /// The state orders that no other has overridden.
@@ -57,6 +59,8 @@ impl StateLog {
         let others = self.changes.iter().filter(|known| !known.is_revocation && !new.overrides(known));
         if is_known {
             Err(OrderRefusal::AlreadyInForce)
+        } else if self.has_cancellation_of(new.order_id) {
+            Err(OrderRefusal::Canceled)
         } else if is_overridden {
             Err(OrderRefusal::Overridden)
         } else if let Some(until) = self.forgotten_until.filter(|until| new.signed_at <= *until) {
@@ -66,6 +70,11 @@ impl StateLog {
         } else {
             Ok(())
         }
+    }
+
+    fn has_cancellation_of(&self, order: OrderId) -> bool {
+        let name = order.to_string();
+        self.changes.iter().any(|known| known.kind == OrderKind::Cancel && known.subject.name.as_str() == name)
     }
 
     pub(super) fn record(&mut self, new: DatedChange) {

@@ -151,6 +151,7 @@ fn restricting_exec_leaves_one_owner_no_root() {
     use OrderKind as K;
     let chooses_no_code = [
         K::ExecStop,
+        K::Cancel,
         K::Restart,
         K::RestartService,
         K::InstallUpdates,

@@ -166,6 +166,7 @@ pub(super) fn body(kind: OrderKind, node: &TestNode, now: UnixTime, ssh_key: &st
             })
         }
         OrderKind::ExecStop
+        | OrderKind::Cancel
         | OrderKind::Label
         | OrderKind::Dismiss
         | OrderKind::Restart
@@ -201,6 +202,7 @@ pub(super) fn target_and_evidence(kind: OrderKind) -> (u8, Evidence) {
         OrderKind::SshKey
         | OrderKind::Exec
         | OrderKind::ExecStop
+        | OrderKind::Cancel
         | OrderKind::Restart
         | OrderKind::RestartService
         | OrderKind::InstallUpdates

@@ -139,7 +139,7 @@ fn page_kind_names(kinds: &PageKinds) -> Vec<String> {
 fn policy_table(policy: &OrderPolicy) -> String {
     let row = |kind: &str, rule: &str| vec![plain_cell(kind), plain_cell(rule)];
     let mut rows: Vec<_> =
-        OrderKind::ALL.iter().map(|kind| row(kind.as_str(), describe_rule(policy.effective_rule(*kind)))).collect();
+        OrderKind::with_rules().map(|kind| row(kind.as_str(), describe_rule(policy.effective_rule(kind)))).collect();
     for kind in policy.unknown_kinds() {
         rows.push(row(kind.as_str(), "unknown to this version, which forbids it"));
     }
@@ -157,8 +157,9 @@ const fn describe_rule(rule: Rule) -> &'static str {
 }
 
 fn parse_kind(text: &str) -> Result<OrderKind, Exit> {
-    let kinds = || OrderKind::ALL.iter().map(|kind| kind.as_str()).collect::<Vec<_>>().join(", ");
-    OrderKind::from_name(text)
+    let kinds = || OrderKind::with_rules().map(OrderKind::as_str).collect::<Vec<_>>().join(", ");
+    OrderKind::with_rules()
+        .find(|kind| kind.as_str() == text)
         .ok_or_else(|| Exit::usage(format!("{text:?} is not a kind of order; choose from {}", kinds())))
 }
 
@@ -188,14 +189,13 @@ fn describe_rule_change(subject: &str, before: Rule, after: Rule) -> Option<Stri
 
 /// Describes the effect of a new policy; empty if nothing changes.
 fn describe_policy_change(former: &Roster, policy: &OrderPolicy) -> String {
-    let rules = OrderKind::ALL
-        .iter()
-        .map(|kind| (kind.as_str(), former.policy.effective_rule(*kind), policy.effective_rule(*kind)));
+    let rules = OrderKind::with_rules()
+        .map(|kind| (kind.as_str(), former.policy.effective_rule(kind), policy.effective_rule(kind)));
     let later = ("future kinds", former.policy.default_rule(), policy.default_rule());
     let mut out: String =
         rules.chain([later]).filter_map(|(what, before, after)| describe_rule_change(what, before, after)).collect();
     let owners = former.owners.iter().filter(|owner| owner.role == Role::Owner).count();
-    let needs_two_owners = OrderKind::ALL.iter().any(|kind| policy.effective_rule(*kind) == Rule::TwoOwners);
+    let needs_two_owners = OrderKind::with_rules().any(|kind| policy.effective_rule(kind) == Rule::TwoOwners);
     if !out.is_empty() && needs_two_owners && owners < 2 {
         out.push_str(
             "! The roster has fewer than two owners, so kinds that need two cannot be ordered until another is \

@@ -44,6 +44,7 @@ pub fn execute_order(
         Body::SshKey(_)
         | Body::Exec(_)
         | Body::ExecStop(_)
+        | Body::Cancel(_)
         | Body::Restart(_)
         | Body::RestartService(_)
         | Body::InstallUpdates(_)

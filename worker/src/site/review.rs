@@ -217,7 +217,7 @@ fn describe_nodes(records: &Records) -> String {
 
 fn describe_rules(roster: &Roster) -> String {
     let list = |is_listed: &dyn Fn(OrderKind) -> bool| {
-        let kinds: Vec<_> = OrderKind::ALL.iter().filter(|kind| is_listed(**kind)).map(|kind| kind.as_str()).collect();
+        let kinds: Vec<_> = OrderKind::with_rules().filter(|kind| is_listed(*kind)).map(OrderKind::as_str).collect();
         if kinds.is_empty() { "none".to_owned() } else { kinds.join(" ") }
     };
     format!(

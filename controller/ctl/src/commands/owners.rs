@@ -67,10 +67,9 @@ fn format_roster(roster: &Roster, screen: Screen) -> String {
     }
     out.push_str(&render_table(&["NAME", "ROLE", "CODE", "USE", "FINGERPRINT", "OWNER"], &rows, screen));
     let ruled = |rule| {
-        OrderKind::ALL
-            .iter()
-            .filter(|kind| roster.policy.effective_rule(**kind) == rule)
-            .map(|kind| kind.as_str())
+        OrderKind::with_rules()
+            .filter(|kind| roster.policy.effective_rule(*kind) == rule)
+            .map(OrderKind::as_str)
             .collect()
     };
     let lists: [(&str, Vec<&str>); 3] = [

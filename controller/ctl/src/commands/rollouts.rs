@@ -6,16 +6,20 @@ use std::path::PathBuf;
 
 use clap::Args;
 use lucia_people::api::calls::PeopleCall;
+use lucia_people::api::jobs::ProgressView;
 use lucia_people::api::order_state::NodeStage;
 use lucia_people::api::owner_api::DraftView;
 use lucia_people::api::waves::{RolloutRetry, RolloutView, WaveRules, WaveSize, WaveState};
+use lucia_proto::base::code::Code;
 use lucia_proto::base::text::pluralize;
-use lucia_proto::orders::{Draft, OrderCode};
+use lucia_proto::orders::{Body, CancelOrder, Draft, OrderCode, OrderId, Terms};
 use lucia_proto::pki::key::VerificationCode;
 
 use super::jobs::watch_job;
 use crate::orders::rollout::{self, JobPlan, WaveOptions};
-use crate::orders::sign;
+use crate::orders::sign::{self, SignError};
+use crate::orders::{order, state_orders, worker_time};
+use crate::output::print_note;
 use crate::output::text::abbreviated_list;
 use crate::problem::{FAILED, Failure, USAGE, problems};
 use crate::select::prefix::IdPrefix;
@@ -37,6 +41,9 @@ problems! {
 }
 
 /// Cancel the waves of a rollout that have not started. Running jobs finish.
+///
+/// A stack's waves do not expire, so this also signs their cancellation, without a question. Nodes then refuse them. Do
+/// that for a rollout that has stopped by itself too.
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "Example:\n  luciactl orders cancel 1a2b-3c4d-5e6f")]
 pub(crate) struct CancelArgs {
@@ -46,12 +53,49 @@ pub(crate) struct CancelArgs {
 
 pub(super) async fn cancel_rollout(session: &Session, args: CancelArgs) -> Result<(), Failure> {
     let code = &sign::resolve_order_code(&session.client, &args.code, false).await?;
-    let view: RolloutView = session.client.call(PeopleCall::CancelRollout, code).await?;
+    let client = &session.client;
+    let (mut view, mut refusal): (RolloutView, _) = match client.call(PeopleCall::CancelRollout, code).await {
+        // No wave was waiting, but those that had stopped may still lack a signature.
+        Err(error) if error.refusal_code() == Some(Code::OrderRefused) => {
+            (client.call(PeopleCall::Rollout, code).await?, Some(error))
+        }
+        view => (view?, None),
+    };
+    if view.waves.iter().any(|wave| wave.kind.is_state()) && sign_cancellations(session, code).await? > 0 {
+        (view, refusal) = (client.call(PeopleCall::Rollout, code).await?, None);
+    }
+    refusal.map_or(Ok(()), Err)?;
     let stopped = view.waves.iter().filter(|wave| wave.has_wave_state(WaveState::Stopped));
     let stopped = pluralize(stopped.count() as u64, "wave");
     session
         .out
         .print(&view, || format!("{stopped} will not start. Running jobs finish; see luciactl orders result {code}\n"))
+}
+
+/// Signs a cancellation for each stopped wave that has none yet. Returns how many.
+async fn sign_cancellations(session: &Session, code: &VerificationCode) -> Result<usize, Failure> {
+    let client = &session.client;
+    let me = session.require_owner("the controller has stopped the waves, but signing their cancellation")?;
+    let known = state_orders::fetch_and_resend(client, me).await?;
+    let is_wanted = |wave: &ProgressView| {
+        let cancellation = Body::Cancel(CancelOrder { order: wave.order });
+        wave.has_wave_state(WaveState::Stopped) && !known.iter().any(|one| one.is_verified && one.body == cancellation)
+    };
+    let typed: DraftView = client.call(PeopleCall::Draft, code).await?;
+    let waves = rollout::fetch_waves(client, me, code, &typed.draft, is_wanted).await?.map(|(_, waves)| waves);
+    let now = worker_time::date_order(client, me, true).await?;
+    let mut drafts = Vec::new();
+    for wave in waves.iter().flatten().filter(|wave| !wave.signatures.is_empty()) {
+        let read = wave.draft.parse().map_err(SignError::Draft)?;
+        let body = Body::Cancel(CancelOrder { order: OrderId::from_head_json(&wave.draft.head_json) });
+        // A node that has to forget the cancellation refuses everything up to its date.
+        let date = now.max(read.head().issued_at);
+        drafts.push(order::draft_with_terms(me, read.head().nodes.clone(), &body, Terms::State, date)?);
+    }
+    for (draft, signature) in drafts.iter().zip(sign::submit_and_sign_all(client, me, &drafts).await?) {
+        print_note(&sign::next_steps_message(draft, &signature));
+    }
+    Ok(drafts.len())
 }
 
 /// Order a script, restart or update again, on the nodes where it failed or never ran.

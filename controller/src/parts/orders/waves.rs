@@ -15,7 +15,7 @@ use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::agent::SupportedKinds;
-use lucia_proto::orders::OrderId;
+use lucia_proto::orders::{Body, CancelOrder, OrderId};
 use lucia_proto::pki::key::VerificationCode;
 
 use super::Orders;
@@ -50,6 +50,17 @@ impl OrderBook {
     fn require_wave(&self, code: &VerificationCode) -> Result<WaveRow, Refusal> {
         let wave = self.find_including_archive(code)?.and_then(|entry| entry.row.wave.clone());
         wave.ok_or_else(|| Refusal::new(Code::DraftNotFound, format!("Order {code} has no waves, or does not exist.")))
+    }
+
+    /// Whether some node would still accept this stopped wave from a stolen controller, however late.
+    fn lacks_signed_cancellation(&self, wave: &TrackedOrder) -> bool {
+        let cancels_it = |other: &TrackedOrder| {
+            other.row.signed_at.is_some() && other.body == Body::Cancel(CancelOrder { order: wave.id })
+        };
+        wave.kind().is_state()
+            && wave.row.signed_at.is_some()
+            && wave.head.nodes.iter().any(|node| wave.node_outcome(node).is_none())
+            && !self.all().any(cancels_it)
     }
 
     fn write_wave(&mut self, id: &OrderId, wave: WaveRow) -> Result<(), Refusal> {
@@ -211,6 +222,10 @@ impl Orders {
         let stopped = |why: &str| (WaveState::Stopped, Some(why.to_owned()));
         let (state, why) = match &wave.phase {
             WavePhase::Started => (WaveState::Started, None),
+            WavePhase::Stopped(why) if book.lacks_signed_cancellation(entry) => stopped(&format!(
+                "{} Its signature does not expire, so have the nodes refuse it: luciactl orders cancel {rollout}",
+                self.describe_wave_stop(book, wave, why)
+            )),
             WavePhase::Stopped(why) => stopped(&self.describe_wave_stop(book, wave, why)),
             WavePhase::NotStarted if entry.is_stopped_or_refused() => {
                 stopped("The rollout stopped because its signature is no longer accepted.")

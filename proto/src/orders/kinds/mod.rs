@@ -1,6 +1,7 @@
 //! One file for each kind of order.
 
 pub(super) mod admit;
+pub(super) mod cancel;
 pub(super) mod clone_decision;
 pub(super) mod dismiss;
 pub(super) mod exec;

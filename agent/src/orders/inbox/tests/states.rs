@@ -268,3 +268,24 @@ fn replayed_or_older_deploy_is_not_run() {
     assert_eq!(fixture.deliver(&older), Some(Some(OrderCode::Overridden)));
     assert!(fixture.inbox.open_jobs().unwrap().is_empty());
 }
+
+#[test]
+fn canceled_deploy_is_refused_and_no_revocation_is() {
+    let mut fixture = InboxFixture::ready();
+    let sign = |kind, body: &Body, issued_at| fixture.sign(OrderHead { issued_at, ..fixture.world.head(kind) }, body);
+    let deploy = fixture.world.body(OrderKind::Stack);
+    let [other, wave] = [NOW.minus(SECOND), NOW].map(|date| sign(OrderKind::Stack, &deploy, date));
+    let revocation = fixture.revocation(1, NOW);
+    let cancellations = [&wave, &revocation].map(|order| {
+        sign(OrderKind::Cancel, &Body::Cancel(lucia_proto::orders::CancelOrder { order: order.id() }), NOW)
+    });
+    let format = |fixture: &InboxFixture| fixture.inbox.order_record().unwrap().format();
+    assert_eq!(format(&fixture), 4, "version 0.4 can still read it");
+    assert_eq!(cancellations.map(|order| fixture.deliver(&order)), [Some(None); 2]);
+    fixture.restart();
+    fixture.refresh_worker_time();
+    assert_eq!(format(&fixture), 5);
+    assert_eq!(fixture.deliver(&wave), Some(Some(OrderCode::Overridden)));
+    assert!(fixture.inbox.open_jobs().unwrap().is_empty());
+    assert_eq!([other, revocation].map(|order| fixture.deliver(&order)), [Some(None); 2]);
+}

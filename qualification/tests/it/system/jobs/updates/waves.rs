@@ -1,10 +1,10 @@
-//! A rollout over ten real nodes.
+//! Rollouts over real nodes.
 
 use lucia_qualification::packages::Suite;
 use lucia_qualification::quickstart::Quickstart;
 
 use super::publish_packages;
-use crate::fleet::{after_the_readme, ok, sh};
+use crate::fleet::{after_the_readme, eventually, ok, sh};
 use crate::system::jobs::agent_updates::{publish_agent, shorten_trials, with_samples};
 
 fn broken_agent_reaches_one_node(fleet: &Quickstart) {
@@ -47,5 +47,25 @@ fn rollout_stops_after_the_wave_with_a_failure() {
             ["ii 2", "iF 2", "ii 1"].map(|state| states.iter().filter(|found| *found == state).count()),
             [3, 1, 6]
         );
+    });
+}
+
+/// The first node has no Docker, so the rollout stops by itself.
+#[test]
+fn stopped_waves_of_a_stack_are_canceled_on_their_nodes() {
+    after_the_readme("stack-cancel", Suite::Trixie, 3, |_, fleet| {
+        let run = |line: &str| ok(ok(fleet.as_owner(line)).finish());
+        sh(&fleet.laptop, "mkdir /srv/shop; echo 'services: {web: {image: localhost/app}}' >/srv/shop/compose.yaml");
+        let shown = run("luciactl stack deploy /srv/shop --all --first 1 --then 1 --yes; test $? = 1");
+        let (_, advice) = shown.rsplit_once("refuse it: ").unwrap();
+        let cancel = advice.split_whitespace().take(4).collect::<Vec<_>>().join(" ");
+        assert_eq!(run(&cancel).matches("(cancel)").count(), 2);
+        for name in ["web-2", "web-3"] {
+            eventually(&fleet.servers[name], r#"grep -q '"kind":"cancel"' /var/lib/lucia/agent/orders.json"#);
+        }
+        eventually(&fleet.site, "test $(luciactl orders list | grep -i cancel | grep -c done) = 2");
+        let result = run(&format!("{}; test $? = 1", cancel.replace("cancel", "result")));
+        assert!(result.contains("stopped") && !result.contains("orders cancel"), "{result}");
+        assert!(!run(&format!("! {cancel}")).contains("(cancel)"));
     });
 }
