@@ -13,7 +13,11 @@ const REVIEW_PROMPT: &str = "review> ";
 
 /// Types a block that runs `backup setup`, saves its key and its first backup, and returns its screen.
 pub fn set_up_backups(site: &Node, block: &str) -> io::Result<String> {
-    site.shell("mkdir -p /mnt/backup; mountpoint -q /mnt/backup || mount -t tmpfs -o mode=755 share /mnt/backup")?;
+    // An overlay stands in for a share, since a tmpfs counts as part of the host.
+    site.shell(
+        "mkdir -p /mnt/backup /mnt/share; mountpoint -q /mnt/backup || { mount -t tmpfs -o mode=755 share /mnt/share; \
+         cd /mnt/share; mkdir lower upper work; mount -t overlay -o lowerdir=lower,upperdir=upper,workdir=work share /mnt/backup; }",
+    )?;
     let mut terminal = Terminal::open(site, "root", block_text(block)?.trim())?;
     let shown = terminal.read_until("where you saved it: ")?;
     let key =

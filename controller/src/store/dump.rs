@@ -261,11 +261,10 @@ fn finish_import(
     connection
         .write(end.append([AuditEntry::new(now, AuditActor::Controller, AuditAction::SiteRestored)].into_iter())?)?;
     let credentials = revoke_credentials(connection, keep, now)?;
-    let has_connector_token = !ConnectorRow::load_all(connection)?.is_empty();
-    Ok((journal, ImportReport { audit: end.chain, credentials, has_connector_token, canceled_orders: 0 }))
+    Ok((journal, ImportReport { audit: end.chain, credentials, canceled_orders: 0 }))
 }
 
-/// Deletes the passkeys and API tokens that are not in `keep`, and returns all that the backup had.
+/// Deletes the passkeys and tokens that are not in `keep`, and returns all that the backup had.
 fn revoke_credentials(
     connection: &mut Connection,
     keep: &[VerificationCode],
@@ -274,7 +273,7 @@ fn revoke_credentials(
     let mut credentials = Vec::new();
     for key in load_passkeys(connection)? {
         credentials.push(RestoredCredential {
-            owner: key.owner,
+            owner: Some(key.owner),
             code: key.code,
             kind: CredentialKind::Passkey(key.label),
         });
@@ -283,10 +282,17 @@ fn revoke_credentials(
     if let Some(mut row) = TOKENS.read(connection)? {
         for token in row.tokens.iter().filter(|token| now < token.expires_at) {
             let kind = CredentialKind::Token(token.name.clone());
-            credentials.push(RestoredCredential { owner: token.owner.clone(), code: token.code(), kind });
+            credentials.push(RestoredCredential { owner: Some(token.owner.clone()), code: token.code(), kind });
         }
         row.tokens.retain(|token| keep.contains(&token.code()));
         connection.write(vec![TOKENS.put(&row)?])?;
+    }
+    for (hash, _) in ConnectorRow::load_all(connection)? {
+        let code = VerificationCode::from_digest(&hash);
+        if !keep.contains(&code) {
+            connection.write(vec![ConnectorRow::KIND.delete(&hash)])?;
+        }
+        credentials.push(RestoredCredential { owner: None, code, kind: CredentialKind::Connector });
     }
     Ok(credentials)
 }

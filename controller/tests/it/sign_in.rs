@@ -215,6 +215,9 @@ fn import_revokes_every_passkey_and_token_not_listed() {
         let form = format!(r#"{{"name":"{name}","scopes":["nodes"],"days":9}}"#);
         call(&site, &world.alice, "POST", PeopleCall::MakeToken.path(), &form).read::<CreatedToken>().token.code
     });
+    let hash = lucia_proto::base::digest::Digest::of(b"connector");
+    site.operator_call("POST", PeopleCall::Connect.path(), &format!(r#"{{"tokenSha256":"{hash}"}}"#));
+    let connector = lucia_proto::pki::key::VerificationCode::from_digest(&hash);
     let fleet = Root::from_pem(&site.ca.root_pem()).unwrap().sha256();
     let config = |dir: &Scratch| Config::parse(&settings(dir.path(), "")).unwrap();
     // Returns the new host, and the codes that the old one had.
@@ -224,9 +227,9 @@ fn import_revokes_every_passkey_and_token_not_listed() {
         let report = import_site(&config(&new_host), fleet, &mut export.as_slice(), keep, site.now()).unwrap();
         (new_host, Vec::from_iter(report.credentials.into_iter().map(|credential| credential.code)))
     };
-    for keep in [vec![], vec![passkeys[1].clone(), tokens[0].clone()]] {
+    for keep in [vec![], vec![passkeys[1].clone(), tokens[0].clone(), connector.clone()]] {
         let (new_host, listed) = restore(&site.dir, &keep);
-        assert_eq!(listed, [passkeys.clone(), tokens.clone()].concat());
+        assert_eq!(listed, [&passkeys[..], &tokens, std::slice::from_ref(&connector)].concat());
         assert_eq!(restore(&new_host, &[]).1, keep);
     }
 }

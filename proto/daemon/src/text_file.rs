@@ -1,11 +1,14 @@
 //! Text as people save it. The parsers of signed data stay strict, so a user's file is normalized where it is read.
 
-use std::io;
+use std::fs::File;
+use std::io::{self, Read as _};
 use std::path::Path;
 
 use zeroize::Zeroizing;
 
 const BYTE_ORDER_MARK: char = '\u{feff}';
+/// Far more than any key or bundle of certificates, and an end to a device that was named by mistake.
+const KEY_FILE_MAX: u64 = 1 << 20;
 
 /// Returns a file's text with LF line ends, and without a byte order mark. Windows PowerShell's `>` writes UTF-16.
 ///
@@ -68,6 +71,16 @@ pub fn trim_lines(text: &str) -> Zeroizing<String> {
 /// As [`decode`].
 pub fn decode_trimmed(bytes: &[u8]) -> io::Result<Zeroizing<String>> {
     Ok(trim_lines(&Zeroizing::new(decode(bytes)?)))
+}
+
+/// Reads a key, certificate, token or password, and applies [`decode_trimmed`].
+///
+/// # Errors
+/// If it cannot be read or decoded.
+pub fn read_trimmed(path: impl AsRef<Path>) -> io::Result<Zeroizing<String>> {
+    let mut bytes = Zeroizing::new(Vec::new());
+    File::open(path)?.take(KEY_FILE_MAX).read_to_end(&mut bytes)?;
+    decode_trimmed(&bytes)
 }
 
 #[cfg(test)]

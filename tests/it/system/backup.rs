@@ -143,6 +143,7 @@ async fn backup_after_a_removal_deletes_no_earlier_one() {
     operator.run(&format!("worker remove {} --yes", node.hostname)).unwrap();
     eventually(&operator, "worker backup now --if-due | grep Wrote");
     operator.run("sha256sum -c before; test $(ls backups | wc -l) = 4").unwrap();
+    operator.run("test $(ls backups | grep -c manual) = 2").unwrap();
 }
 
 const AGE_THE_BACKUP: &str = r#"sed -i 's/"succeededAt":"[0-9]*/"succeededAt":"2020/' worker-backup/last-backup.json"#;
@@ -243,6 +244,20 @@ async fn thief_leaves_nothing_that_survives_a_revocation() {
     assert!(owners.lines().any(|line| line.contains("victor") && line.contains("viewer")), "{owners}");
     let _services = site.up().await.unwrap();
     assert_heartbeat_is_accepted(&mut node).await;
+}
+
+#[tokio::test]
+async fn revocation_replaces_a_recovery_key_on_the_host() {
+    let RunningSite { services, site, .. } = start_site("revoke-recovery").await;
+    let operator = Operator::set_up(&site).unwrap();
+    drop(services);
+    let leave_key = r##"umask 077; echo "# Root SHA-256: $(openssl x509 -in etc/root.pem -outform der | sha256sum | cut -c -64)" >etc/recovery.key
+        age-keygen | grep ^AGE >>etc/recovery.key; cp etc/recovery.key stolen.key
+        sed -i "s/age1[0-9a-z]*/$(age-keygen -y stolen.key)/" etc/backup.toml"##;
+    operator.run(leave_key).unwrap();
+    operator.run("echo yes | worker ca renew --revoke --root-key worker/ca/root.key; worker backup now").unwrap();
+    operator.run("age -d -i etc/recovery.key $(newest) >/dev/null; cmp stolen.key etc/recovery.key.*").unwrap();
+    assert_fails(&operator, "age -d -i stolen.key $(newest)", "no identity matched");
 }
 
 #[tokio::test]

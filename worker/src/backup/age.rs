@@ -74,10 +74,18 @@ pub fn generate_key() -> Result<(Zeroizing<String>, Recipient), Failure> {
 #[must_use]
 pub fn find_recipient(key_file: &Path) -> Option<Recipient> {
     let mut keygen = Program::new("age-keygen");
-    keygen.command.arg("-y").stdin(File::open(key_file).ok()?);
+    keygen.command.arg("-y").stdin(inheritable_pipe(&read_key(key_file).ok()?).ok()?);
     let mut text = String::new();
     keygen.read_output(|output| Ok(output.read_to_string(&mut text)?)).ok()?;
     text.trim_end().parse().ok()
+}
+
+fn read_key(key_file: &Path) -> Result<Zeroizing<Vec<u8>>, Failure> {
+    let mut bytes = Zeroizing::new(Vec::new());
+    let opened = File::open(key_file).and_then(|file| file.take(KEY_FILE_MAX).read_to_end(&mut bytes));
+    opened.or_failed(format!("cannot read the recovery key {}", key_file.display()))?;
+    // A key under a passphrase is not text.
+    Ok(text_file::decode_trimmed(&bytes).map_or(bytes, |text| Zeroizing::new(text.as_bytes().to_vec())))
 }
 
 /// Returns a pipe with these few bytes, which the next program can open under `/dev/fd`.
@@ -126,12 +134,7 @@ pub fn decrypt<T>(
     if file.is_dir() {
         return Err(Failure::new("it is a directory; name one backup in it"));
     }
-    let mut bytes = Zeroizing::new(Vec::new());
-    let opened = File::open(key_file).and_then(|file| file.take(KEY_FILE_MAX).read_to_end(&mut bytes));
-    opened.or_failed(format!("cannot read the recovery key {}", key_file.display()))?;
-    // A key under a passphrase is not text.
-    let text = text_file::decode_trimmed(&bytes);
-    let key = inheritable_pipe(text.as_ref().map_or(bytes.as_slice(), |text| text.as_bytes()))?;
+    let key = inheritable_pipe(&read_key(key_file)?)?;
     let mut age = Program::new("age");
     age.command.args(["--decrypt", "--identity", &format!("/dev/fd/{}", key.as_raw_fd())]);
     age.command.stdin(File::open(file).or_failed("cannot open it")?);
@@ -168,6 +171,7 @@ mod tests {
             for (form, bytes) in untidy_forms(&format!("{}\n", *secret)) {
                 std::fs::write(&key, bytes).unwrap();
                 assert_eq!(decrypt(&backup, &key, |output| Ok(io::read_to_string(output)?)).unwrap(), "site", "{form}");
+                assert_eq!(find_recipient(&key).as_ref(), Some(&recipient), "{form}");
             }
             std::fs::remove_dir_all(dir).unwrap();
         }

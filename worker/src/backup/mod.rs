@@ -7,3 +7,4 @@ pub mod archive;
 pub mod destination;
 pub mod recovery_key;
 pub mod state;
+mod storage;

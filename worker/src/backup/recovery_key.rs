@@ -12,7 +12,7 @@ use super::age::{self, Recipient};
 use super::state::DIR_RULES;
 use crate::files::{SMALL_FILE_MAX, known_file_name};
 
-/// Its name. That of a former fleet's key begins with this too.
+/// Its name. That of a former key begins with this too.
 pub const FILE: &str = "recovery.key";
 
 /// A key of age for one fleet's backups.
@@ -74,11 +74,16 @@ impl RecoveryKey {
     /// # Errors
     /// As [`Self::read`] and [`Self::generate`], or the file cannot be written.
     pub fn read_or_create(settings_dir: &Path, fleet: Digest, now: UnixTime) -> Result<Self, Failure> {
-        if let Some(key) = Self::read(settings_dir, fleet)? {
-            return Ok(key);
-        }
+        Self::read(settings_dir, fleet)?.map_or_else(|| Self::create(settings_dir, fleet, now), Ok)
+    }
+
+    /// Leaves a new key on this host, and sets an earlier one aside.
+    ///
+    /// # Errors
+    /// As [`Self::read_or_create`].
+    pub fn create(settings_dir: &Path, fleet: Digest, now: UnixTime) -> Result<Self, Failure> {
         let (dir, name, key) = (open_dir(settings_dir)?, known_file_name(FILE), Self::generate(fleet)?);
-        // Another fleet's key may have been stolen, and may be the only one for that fleet's backups.
+        // It may be the only key for earlier backups.
         if let Some(former) = dir.read(&name, SMALL_FILE_MAX, FileRules::private())?.into_bytes().map(Zeroizing::new) {
             dir.replace(&known_file_name(&format!("{FILE}.{}", now.secs())), &former, 0o600)?;
         }

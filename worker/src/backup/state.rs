@@ -13,6 +13,7 @@ use lucia_proto::files::maintenance::{BACKUP_INTERVAL, BackupStatus, Maintenance
 use serde::{Deserialize, Serialize};
 
 use super::age::Recipient;
+use super::storage::Storage;
 use crate::config::Config;
 use crate::files::{SMALL_FILE_MAX, known_file_name, sibling_dir};
 use crate::state_dir::Identity;
@@ -52,9 +53,17 @@ impl BackupSettings {
 
     /// Returns whether the directory shares a file system with the site or its operating system.
     #[must_use]
+    pub fn shares_file_system(&self, config: &Config) -> bool {
+        disk_of(&self.to).is_some_and(|disk| own_paths(config).map(disk_of).contains(&Some(disk)))
+    }
+
+    /// Returns whether the directory would be lost with the site: it is on one of the site's disks, or in memory.
+    #[must_use]
     pub fn is_local(&self, config: &Config) -> bool {
-        let own: [&Path; 4] = [&config.state_dir, &config.controller_state, Path::new("/"), Path::new("/var")];
-        disk_of(&self.to).is_some_and(|disk| own.map(disk_of).contains(&Some(disk)))
+        let storage = Storage::under(&self.to);
+        self.shares_file_system(config)
+            || storage.contains(&Storage::Memory)
+            || own_paths(config).iter().any(|path| !Storage::under(path).is_disjoint(&storage))
     }
 
     /// Reads the file in the directory of the settings. Returns `None` until backups are set up.
@@ -81,6 +90,10 @@ impl BackupSettings {
         let dir = PrivateDir::open(&settings_dir.canonicalize()?, DIR_RULES)?;
         Ok(dir.replace(&known_file_name(SETTINGS_FILE), text.as_bytes(), 0o600)?)
     }
+}
+
+fn own_paths(config: &Config) -> [&Path; 4] {
+    [&config.state_dir, &config.controller_state, Path::new("/"), Path::new("/var")]
 }
 
 fn disk_of(path: &Path) -> Option<u64> {

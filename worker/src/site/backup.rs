@@ -11,6 +11,7 @@ use clap::Subcommand;
 use lucia_daemon::clock::now;
 use lucia_daemon::exit::Exit;
 use lucia_daemon::failure::{Failure, OrFailed as _};
+use lucia_daemon::text_file;
 use lucia_durable::{AppendFile, FileLock, FileName, FileRules, PrivateDir};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::QUEUE_FILE_MAX;
@@ -118,7 +119,9 @@ fn set_up(site: &Site<'_>, to: PathBuf, recipient: Option<&str>) -> VerbResult {
     }
     if settings.is_local(site.config) {
         let to = settings.to.display();
-        message.push_str(&format!("Warning: {to} is on the same disk as the site, and would be lost with it.\n"));
+        message.push_str(&format!(
+            "Warning: {to} is on a disk of the site or in its memory, and would be lost with it.\n"
+        ));
     }
     Ok(message)
 }
@@ -193,7 +196,7 @@ fn back_up(
     former: Option<&LastBackup>,
 ) -> Result<String, Failure> {
     let (last, is_local) = (LastBackup::read(site.config).unwrap_or_default(), settings.is_local(site.config));
-    if is_local {
+    if settings.shares_file_system(site.config) {
         check_room(&settings.to, last.file.as_deref())?;
     }
     if last.status.succeeded_at == Some(now()) {
@@ -357,9 +360,7 @@ impl WorkerSnapshot {
     /// The worker's user could have swapped the whole fleet, but not root's copy of its certificate.
     fn check_fleet(&self, site: &Site<'_>) -> Result<(), Failure> {
         let path = site.settings_path.with_file_name("root.pem");
-        let root = lucia_daemon::text_file::read(&path)
-            .ok()
-            .and_then(|pem| Root::from_pem(&lucia_daemon::text_file::trim_lines(&pem)).ok());
+        let root = text_file::read_trimmed(&path).ok().and_then(|pem| Root::from_pem(&pem).ok());
         if root.is_some_and(|root| root != self.identity.root) {
             return Err(Failure::new(format!("the worker belongs to another fleet than {}", path.display())));
         }

@@ -111,6 +111,10 @@ fn revoke_and_review(site: &Site<'_>, root_key: &str, source: CaSource<'_>) -> V
             with_identity(config, |home, identity| Ok(renew_ca(home, identity, root_key, source, reason, now())?))?;
         }
         delete_controller_key(config)?;
+        site.replace_recovery_key_on_host(
+            with_identity(config, |_, identity| Ok(identity.root.sha256()))?,
+            is_repeated,
+        )?;
         print("Replaced the issuing CA, the worker's key and the controller's key, and revoked the earlier CAs.\n");
         as_state_dir_owner(config, || {
             remove_approved_controllers(config)?;

@@ -12,6 +12,7 @@ use super::services::Site;
 use crate::backup::age::Recipient;
 use crate::backup::recovery_key::{self, RecoveryKey};
 use crate::backup::state::{self, BackupSettings, LastBackup};
+use crate::command::console::print;
 use crate::command::user::settings_dir;
 use crate::files::sibling_dir;
 
@@ -40,5 +41,25 @@ impl Site<'_> {
             .write(&state::open_dir(self.config)?)?;
         // Last, so that an interrupted run is repeated.
         settings.write(dir)
+    }
+
+    /// Replaces the backups' key if it is on this host, where a thief has read it. An interrupted attempt may have
+    /// written only the new key.
+    pub(super) fn replace_recovery_key_on_host(&self, fleet: Digest, is_repeated: bool) -> Result<(), Failure> {
+        let dir = settings_dir(self.settings_path);
+        let Some((settings, key)) = BackupSettings::read(dir)?.zip(RecoveryKey::read(dir, fleet)?) else {
+            return Ok(());
+        };
+        if settings.recipient == key.recipient || is_repeated {
+            let recipient = RecoveryKey::create(dir, fleet, now())?.recipient;
+            let last = LastBackup::read(self.config).unwrap_or_default();
+            LastBackup { set_up_at: Some(now()), ..last }.write(&state::open_dir(self.config)?)?;
+            BackupSettings { recipient, ..settings }.write(dir)?;
+            print(&format!(
+                "Replaced {}. The key of the earlier backups is beside it.\n",
+                recovery_key::path(dir).display()
+            ));
+        }
+        Ok(())
     }
 }

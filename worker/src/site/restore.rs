@@ -12,6 +12,7 @@ use clap::{Args, ValueEnum};
 use lucia_daemon::clock::now;
 use lucia_daemon::exit::Exit;
 use lucia_daemon::failure::Failure;
+use lucia_daemon::text_file;
 use lucia_durable::{DirRules, FileTree, PrivateDir};
 use lucia_people::api::restore::{CredentialKind, ImportReport, RestoredCredential};
 use lucia_proto::base::digest::Digest;
@@ -31,9 +32,9 @@ use super::review::{
 };
 use super::services::{PartialControllerSettings, Recovery, Site, is_site_setting, open_settings_dir};
 use super::setup::{create_exchange_dirs, protected_dir, read_protected_root_key, write_protected_root_key};
-use crate::backup::age;
 use crate::backup::archive::{Backup, FileOwnership, Part, SettingPath};
 use crate::backup::state::BackupSettings;
+use crate::backup::{age, recovery_key};
 use crate::bundle_update::parse_root_key;
 use crate::command::console::{VerbResult, format_next_steps, parse_argument, print, read_pem, to_failure};
 use crate::command::state::{begin_transaction, open_ledger};
@@ -127,7 +128,8 @@ pub(crate) fn run(args: &RestoreArgs, settings_path: &Path) -> VerbResult {
     restoration.run_preflight_checks().map_err(unchanged)?;
     Recovery::Restore
         .run(&restoration.site, args.only.map_or("", SitePart::option), || restoration.restore_and_review())?;
-    Ok(format!("\nThe site is restored. {}", restoration.next_steps()))
+    let has_alerts = restoration.site.resume_backups_and_alerts();
+    Ok(format!("\nThe site is restored. {}", restoration.next_steps(has_alerts)))
 }
 
 fn read_backup<T>(
@@ -174,7 +176,7 @@ impl Restoration<'_> {
         }
         let is_repeated = config.state_dir.join(RESTORE_MARKER).exists();
         let root_file = settings_path.with_file_name("root.pem");
-        let root = lucia_daemon::text_file::read(&root_file).ok().map(|pem| lucia_daemon::text_file::trim_lines(&pem));
+        let root = text_file::read_trimmed(&root_file).ok();
         if root.as_ref().is_some_and(|pem| Root::from_pem(pem).ok().as_ref() != Some(self.backup.root())) {
             return Err(self.other_fleet_error(&root_file));
         }
@@ -286,7 +288,15 @@ impl Restoration<'_> {
         }
         if !self.site.has_backup_settings() {
             // The operator's own key, because a forged backup could name any other.
-            self.site.set_up_default_backups(self.backup.root().sha256(), age::find_recipient(&self.args.key))?;
+            let recipient = age::find_recipient(&self.args.key);
+            if recipient.is_none() {
+                let file = recovery_key::path(settings_dir(self.site.settings_path));
+                print(&format!(
+                    "WARNING: new backups cannot use your kind of key. SAVE THEIR KEY TOO: {}\n",
+                    file.display()
+                ));
+            }
+            self.site.set_up_default_backups(self.backup.root().sha256(), recipient)?;
         }
         as_state_dir_owner(config, || {
             let (home, mut ledger) = open_ledger(config)?;
@@ -410,7 +420,7 @@ impl Restoration<'_> {
         Ok(())
     }
 
-    fn next_steps(&self) -> String {
+    fn next_steps(&self, has_alerts: bool) -> String {
         let mut steps = Vec::new();
         if self.site.uses_postgres() {
             steps.push(
@@ -427,8 +437,10 @@ impl Restoration<'_> {
             steps
                 .push("Backups go to this host. To send them elsewhere: lucia-enrollment-worker backup setup --to DIR");
         }
-        if self.site.had_connector() && !self.site.has_connector_unit() {
-            steps.push("For alerts, install the connector: apt install lucia-connector");
+        if !has_alerts {
+            steps.push(
+                "If you use the connector, install it on its host, and repeat its setup there: lucia-connector setup",
+            );
         }
         if self.includes(SitePart::Worker) {
             steps.push("After a theft, even one that you had dealt with since the backup: lucia-enrollment-worker ca renew --revoke --root-key FILE");
@@ -483,6 +495,7 @@ fn to_revocable(RestoredCredential { owner, code, kind }: &RestoredCredential) -
     let description = match kind {
         CredentialKind::Passkey(label) => format!("passkey {}", label.as_str()),
         CredentialKind::Token(name) => format!("API token {name}"),
+        CredentialKind::Connector => "connector's token".to_owned(),
     };
     Revocable { owner: owner.clone(), code: code.clone(), description }
 }
@@ -493,10 +506,5 @@ fn print_import_report(report: &ImportReport) {
             "\nCanceled {} that had not reached every node at the time of the backup. To see which, later run: luciactl orders\n",
             pluralize(report.canceled_orders, "order")
         ));
-    }
-    if report.has_connector_token {
-        print(
-            "\nThe connector's token of that time works again. If you replaced it since, later run: luciactl alerts disconnect\n",
-        );
     }
 }

@@ -37,7 +37,7 @@ These are revoked, because they may have been removed since the backup. To keep 
 
 /// A passkey or an API token of a backup, which stays only if the review keeps it.
 pub(super) struct Revocable {
-    pub(super) owner: OwnerId,
+    pub(super) owner: Option<OwnerId>,
     pub(super) code: VerificationCode,
     /// Its kind and name, for people.
     pub(super) description: String,
@@ -108,7 +108,11 @@ pub(super) fn list_order_passkeys(config: &Config) -> Result<Vec<Revocable>, Exi
     for person in read_roster(config)?.iter().flat_map(|roster| &roster.roster().owners) {
         for key in person.keys.iter().filter(|key| key.key_use == KeyUse::OrderPasskey) {
             let code = owner::verification_code(&NodePublicKey::from_pem(&key.public_key_pem)?);
-            passkeys.push(Revocable { owner: person.id.clone(), code, description: "passkey for orders".to_owned() });
+            passkeys.push(Revocable {
+                owner: Some(person.id.clone()),
+                code,
+                description: "passkey for orders".to_owned(),
+            });
         }
     }
     Ok(passkeys)
@@ -179,7 +183,7 @@ fn describe_fleet(config: &Config, ledger: &Ledger) -> VerbResult {
 fn describe_revocable(config: &Config, revocable: &[Revocable], keep: &[VerificationCode]) -> VerbResult {
     let roster = read_roster(config)?;
     let line = |Revocable { owner, code, description }: &Revocable| {
-        let name = &roster.as_ref()?.owner(owner)?.name;
+        let name = owner.as_ref().map_or(Some("the site"), |id| Some(roster.as_ref()?.owner(id)?.name.as_str()))?;
         Some(format!("  {code}  {name}: {}\n", escape(description)))
     };
     let lines: String = revocable.iter().filter(|one| !keep.contains(&one.code)).filter_map(line).collect();
@@ -190,7 +194,7 @@ fn keep_credentials(revocable: &[Revocable], code: &str, keep: &mut Vec<Verifica
     let is_meant = |one: &&Revocable| code == "all" || one.code.as_str().eq_ignore_ascii_case(code);
     let meant: Vec<_> = revocable.iter().filter(is_meant).collect();
     if meant.is_empty() && code != "all" {
-        return Err(Exit::failed(format!("no passkey or API token has the code {}; type: list", escape(code))));
+        return Err(Exit::failed(format!("no passkey or token has the code {}; type: list", escape(code))));
     }
     keep.extend(meant.iter().map(|one| one.code.clone()));
     Ok(meant.iter().map(|one| format!("Keeping the {}.\n", escape(&one.description))).collect())

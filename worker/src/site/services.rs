@@ -143,13 +143,27 @@ impl Site<'_> {
         systemctl(&["stop", WORKER]).map(drop)
     }
 
-    pub(super) fn had_connector(&self) -> bool {
-        self.settings_path.with_file_name("connector.credentials").exists()
-    }
-
-    /// An operator who has disabled the unit wants no alerts from this host.
-    pub(super) fn has_connector_unit(&self) -> bool {
-        self.has_units() && systemctl(&["is-enabled", CONNECTOR]).is_ok()
+    /// Ends a restore. The site runs by then, so a failure is only a warning. Returns whether a connector runs here.
+    pub(super) fn resume_backups_and_alerts(&self) -> bool {
+        let warn = |exit: &Exit| print(&format!("WARNING: {}\n", exit.message));
+        if !self.has_units() {
+            return false;
+        }
+        systemctl(&["enable", "--now", BACKUP_TIMER]).err().iter().for_each(warn);
+        // An operator who has disabled the unit wants no alerts from this host.
+        let has_connector = self.settings_path.with_file_name("connector.credentials").exists();
+        if !has_connector || systemctl(&["is-enabled", CONNECTOR]).is_err() {
+            return false;
+        }
+        // It gets a new token, unless the review has left it its own.
+        let mut setup = Program::new(CONNECTOR);
+        setup.command.arg("setup");
+        let is_set_up = setup.run().map_err(Exit::from).inspect_err(warn).is_ok();
+        // It then reports a controller that does not serve.
+        if !is_set_up {
+            systemctl(&["restart", "--no-block", CONNECTOR]).err().iter().for_each(warn);
+        }
+        is_set_up
     }
 
     fn start_services(&self) -> Result<(), Exit> {
@@ -158,11 +172,6 @@ impl Site<'_> {
             return Ok(());
         }
         print("Starting the services.\n");
-        systemctl(&["enable", "--now", BACKUP_TIMER])?;
-        // It waits for the controller, so it also reports one that does not start.
-        if self.had_connector() && self.has_connector_unit() {
-            systemctl(&["restart", "--no-block", CONNECTOR])?;
-        }
         // With several controllers, this one serves only once it is approved, so there is nothing to wait for.
         if self.uses_postgres() && !self.is_controller_in_container() {
             return systemctl(&["enable", "--now", WORKER, RELAY, CONTROLLER]).map(drop);

@@ -13,20 +13,18 @@ use crate::api::token::TokenName;
 pub struct ImportReport {
     /// The end of its audit log.
     pub audit: AuditChain,
-    /// The passkeys and API tokens of the backup. They may have been removed after it, so the import has revoked all
+    /// The passkeys and tokens of the backup. They may have been removed after it, so the import has revoked all
     /// that it was not asked to keep.
     pub credentials: Vec<RestoredCredential>,
-    /// Whether a connector has a token, which may have been replaced too.
-    pub has_connector_token: bool,
     /// How many orders were canceled because they had not reached all their nodes.
     pub canceled_orders: u64,
 }
 
-/// A passkey or an API token.
+/// A passkey or a token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoredCredential {
-    /// Whose it is.
-    pub owner: OwnerId,
+    /// Whose it is, unless it is the connector's.
+    pub owner: Option<OwnerId>,
     /// What names it.
     pub code: VerificationCode,
     /// Which it is.
@@ -41,4 +39,6 @@ pub enum CredentialKind {
     Passkey(KeyLabel),
     /// An API token.
     Token(TokenName),
+    /// The connector's token.
+    Connector,
 }
