@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use lucia_daemon::text_file;
 use lucia_durable::{FileContents, FileName, FileRules, FormatVersion, PrivateDir, ReadError};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::Hostname;
@@ -70,7 +71,7 @@ pub(crate) fn read_text(dir: &PrivateDir, name: &str) -> Result<Zeroizing<String
     let path = dir.entry_path(&name);
     let read = dir.read_versioned(&name, SMALL_FILE_MAX, FileRules::private(), OWN_FORMAT).map_err(FileError::Read)?;
     let Some(bytes) = read.into_bytes().map(Zeroizing::new) else { return Err(FileError::Missing { path }) };
-    str::from_utf8(&bytes).map(|text| Zeroizing::new(text.to_owned())).map_err(|_| FileError::NotText { path })
+    text_file::decode(&bytes).map(Zeroizing::new).map_err(|_| FileError::NotText { path })
 }
 
 /// Reads one of the worker's JSON files, if it exists. A newer format is refused.

@@ -10,6 +10,7 @@ use lucia_daemon::exit::{CONFIG, Exit};
 use lucia_daemon::failure::Failure;
 use lucia_daemon::process::disable_core_dumps_and_ptrace;
 use lucia_daemon::random;
+use lucia_daemon::text_file;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::Clock;
 use lucia_proto::node::agent::KeyStorage;
@@ -275,7 +276,7 @@ pub(super) fn load_policy_text(root: &Root, file: Option<&Path>) -> Result<Optio
         text.as_deref().map_or(Ok(()), policy::edit::validate).map_err(Exit::config)?;
         return Ok(text);
     };
-    let text = std::fs::read_to_string(path).map_err(|error| failed(path, &error))?;
+    let text = text_file::read(path).map_err(|error| failed(path, &error))?;
     policy::edit::validate(&text).map_err(|error| failed(path, &error))?;
     Ok(Some(text))
 }

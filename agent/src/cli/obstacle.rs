@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::Path;
 
+use lucia_daemon::text_file;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::pki::chain;
 
@@ -43,7 +44,7 @@ impl StartObstacle {
             let is_stopped = StateDir::subcommand_holding_lock(root).is_ok_and(|subcommand| subcommand.is_none());
             return (is_stopped && root.path() == Path::new("/")).then(try_unit_sandbox)?.err().map(Self::Sandbox);
         }
-        let pem = fs::read_to_string(root.join(DEFAULT_ROOT_FILE)).unwrap_or_default();
+        let pem = text_file::read_trimmed(root.join(DEFAULT_ROOT_FILE)).unwrap_or_default();
         let root_sha256 = chain::Root::from_pem(&pem).ok().map(|certificate| certificate.sha256());
         Some(Self::NoSettings { root_sha256 })
     }

@@ -2,6 +2,7 @@
 //! its SHA-256 is the one that root typed.
 
 use lucia_daemon::failure::{Failure, OrFailed as _};
+use lucia_daemon::text_file;
 use lucia_durable::{DirRules, FileName, Owner, PrivateDir};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::names::DnsName;
@@ -66,7 +67,7 @@ impl FleetAddress {
         };
         let former = has_settings.then(|| Config::load(root)).transpose()?;
         let root_file = former.as_ref().map_or_else(|| DEFAULT_ROOT_FILE.into(), |former| former.root_file.clone());
-        let pinned = std::fs::read_to_string(root.join(&root_file.to_string_lossy())).ok();
+        let pinned = text_file::read_trimmed(root.join(&root_file.to_string_lossy())).ok();
         if pinned
             .as_ref()
             .is_some_and(|pem| !chain::Root::from_pem(pem).is_ok_and(|existing| existing.sha256() == *sha256))

@@ -221,7 +221,7 @@ impl Table {
             (None, None) => Trust::SYSTEM,
             _ if !url.is_encrypted() => return Err(self.invalid(setting, "must use TLS if a certificate is given")),
             (Some(file), None) => private_file::read_bounded(&file, CA_FILE_MAX)
-                .and_then(|(pem, _)| Trust::from_ca_pem(text_file::decode_trimmed(&pem)?.as_bytes()))
+                .and_then(|(pem, _)| Trust::from_ca_pem(&text_file::decode_trimmed(&pem)?))
                 .or_failed(format!("{}ca-file", self.0))?,
             (None, Some(hex)) => Trust::pinned(
                 Digest::parse_lenient(&hex.replace(':', ""))

@@ -160,9 +160,9 @@ fn read_local_controller() -> Result<Site, Failure> {
     let local: ControllerSettings = toml::from_str(&text_file::read(CONTROLLER_FILE).or_failed(advice)?)?;
     let (address, page_url) = (local.address(), local.page_url());
     let root_file = local.root_file.unwrap_or_else(|| "/etc/lucia/root.pem".into());
-    let root = Root::from_pem(&text_file::trim_lines(
-        &text_file::read(&root_file).or_failed(format!("cannot read {}", root_file.display()))?,
-    ))?;
+    let root = Root::from_pem(
+        &text_file::read_trimmed(&root_file).or_failed(format!("cannot read {}", root_file.display()))?,
+    )?;
     let name = local.names.common_name().to_string();
     let host = if name.contains(':') { format!("[{name}]") } else { name };
     let socket = local.socket.unwrap_or_else(|| "/run/lucia/controller.sock".into());

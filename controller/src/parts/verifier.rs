@@ -1,7 +1,5 @@
 //! Shared inputs of proof verification, and a count of verifications.
 
-use std::fs::File;
-use std::io::Read as _;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -9,7 +7,6 @@ use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_daemon::random;
 use lucia_daemon::text_file;
 use lucia_proto::base::digest::Digest;
-use lucia_proto::base::limits::ROOT_PEM_MAX;
 use lucia_proto::pki::chain::Root;
 use lucia_proto::pki::key::NodePublicKey;
 
@@ -58,9 +55,6 @@ pub fn read_root_certificate(path: &Path) -> Result<Root, Failure> {
     let hint = format!(
         "cannot read root-file {at}; put the fleet's root certificate there, or repeat your `lucia-enrollment-worker setup` command"
     );
-    let mut bytes = Vec::new();
-    let most = u64::try_from(ROOT_PEM_MAX).unwrap_or(u64::MAX).saturating_add(1);
-    File::open(path).and_then(|file| file.take(most).read_to_end(&mut bytes)).or_failed(hint)?;
-    let not_root = || format!("root-file {at} is not a root CA certificate");
-    Root::from_pem(&text_file::decode_trimmed(&bytes).or_failed(not_root())?).or_failed(not_root())
+    let pem = text_file::read_trimmed(path).or_failed(hint)?;
+    Root::from_pem(&pem).or_failed(format!("root-file {at} is not a root CA certificate"))
 }

@@ -7,7 +7,6 @@ use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_daemon::text_file;
 use lucia_durable::{AppendFile, MarkerState, PrivateDir, ReadError, RuleBreach};
 use lucia_proto::base::digest::Digest;
-use lucia_proto::base::limits::ROOT_PEM_MAX;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::journal::Journal;
 use lucia_proto::pki::chain::Root;
@@ -156,10 +155,7 @@ const fn may_be_intact(error: &ReadError) -> bool {
 
 /// The caller has read this file for the fleet's id, and reports what is wrong with it.
 fn read_root(config: &Config) -> Option<Root> {
-    let file = std::fs::File::open(&config.root_file).ok()?;
-    let mut bytes = Vec::new();
-    std::io::Read::read_to_end(&mut std::io::Read::take(file, ROOT_PEM_MAX as u64), &mut bytes).ok()?;
-    Root::from_pem(&text_file::decode_trimmed(&bytes).ok()?).ok()
+    Root::from_pem(&text_file::read_trimmed(&config.root_file).ok()?).ok()
 }
 
 fn examine_database(

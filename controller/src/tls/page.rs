@@ -1,7 +1,5 @@
 //! The page's own certificate, from files that another program renews. Nodes and `luciactl` never get it.
 
-use std::fs::File;
-use std::io::Read as _;
 use std::path::Path;
 use std::sync::{Arc, RwLock};
 
@@ -19,8 +17,6 @@ use zeroize::Zeroizing;
 
 use crate::config::PageTlsFiles;
 use crate::lock::{read_lock, write_lock};
-
-const FILE_MAX: u64 = 64 * 1024;
 
 /// The certificate for the page's name.
 #[derive(Debug)]
@@ -96,9 +92,7 @@ impl PageCertificate {
 }
 
 fn read_file(path: &Path) -> Result<Zeroizing<Vec<u8>>, Failure> {
-    let mut bytes = Zeroizing::new(Vec::new());
-    let read = File::open(path).and_then(|file| file.take(FILE_MAX).read_to_end(&mut bytes));
-    read.or_failed(format!("the controller's user cannot read {}", path.display()))?;
-    let text = text_file::decode_trimmed(&bytes).or_failed(path.display().to_string())?;
+    let text =
+        text_file::read_trimmed(path).or_failed(format!("the controller's user cannot read {}", path.display()))?;
     Ok(Zeroizing::new(text.as_bytes().to_vec()))
 }

@@ -1,7 +1,7 @@
 //! Output, prompts and input parsing for all verbs.
 
 use std::fmt::Display;
-use std::io::{Read as _, Write as _};
+use std::io::Write as _;
 use std::path::Path;
 use std::str::FromStr;
 
@@ -9,7 +9,6 @@ use clap::Args;
 use lucia_daemon::exit::{self, Exit};
 use lucia_daemon::failure::Failure;
 use lucia_daemon::text_file;
-use lucia_proto::base::limits::CHAIN_PEM_MAX;
 use lucia_proto::pki::key::Fingerprint;
 use serde::Serialize;
 use zeroize::Zeroizing;
@@ -89,10 +88,6 @@ pub(crate) fn read_pem(path: &Path) -> Result<Zeroizing<String>, Exit> {
     if path.is_dir() {
         return Err(Exit::failed(format!("{} is a directory; name a file in it, such as root.key", path.display())));
     }
-    let max = u64::try_from(CHAIN_PEM_MAX).unwrap_or(u64::MAX);
-    let mut bytes = Zeroizing::new(Vec::new());
-    std::fs::File::open(path)
-        .and_then(|file| file.take(max).read_to_end(&mut bytes))
-        .and_then(|_| text_file::decode_trimmed(&bytes))
+    text_file::read_trimmed(path)
         .map_err(|error| Exit::failed(format!("cannot read {}: {error}; nothing was changed", path.display())))
 }

@@ -7,8 +7,6 @@ use lucia_daemon::http::Stream;
 use lucia_daemon::tls::{PeerTrust, TlsFailure, certificate_defect, classify_error, peer_client_config};
 use lucia_proto::base::digest::Digest;
 use rustls::ClientConfig;
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject as _;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
@@ -39,9 +37,9 @@ impl Trust {
     }
 
     /// Trusts only the certificates in this PEM text, and those that they have issued.
-    pub(crate) fn from_ca_pem(pem: &[u8]) -> Result<Self, Failure> {
-        let trust = PeerTrust::from_certificates(CertificateDer::pem_slice_iter(pem).flatten().collect());
-        let trust = trust.ok_or_else(|| Failure::new("it contains no PEM certificate"))?;
+    pub(crate) fn from_ca_pem(pem: &str) -> Result<Self, Failure> {
+        let trust = PeerTrust::from_pem(pem)
+            .ok_or_else(|| Failure::new("it contains no PEM certificate, or an invalid one"))?;
         Ok(Self::new(peer_client_config(trust)?, "its certificate is not valid for its name under ca-file"))
     }
 

@@ -95,7 +95,9 @@ async fn each_recipient_that_exists_gets_an_email_once() {
     let accepted = peers.accepted_by("mail").unwrap();
     let to: Vec<_> = accepted.iter().map(|mail| mail["to"].clone()).collect();
     assert_eq!(to, ["ops", "grey", "ops", "ops"].map(|name| json!([format!("{name}@example.org")])));
-    assert_ne!(accepted[0]["ehlo"], "example.org");
+    let (ehlo, host) =
+        (accepted[0]["ehlo"].as_str().unwrap(), std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap());
+    assert!(ehlo == "[127.0.0.1]" || ehlo.starts_with(&host.trim().to_lowercase()), "{ehlo}");
 }
 
 #[tokio::test]

@@ -13,7 +13,7 @@ use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::{SESSION_IDLE, SESSION_LIFETIME, SESSIONS_PER_OWNER_MAX};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::owners::owner::{OwnerId, OwnerName, Role};
-use lucia_proto::pki::key::{Fingerprint, VerificationCode};
+use lucia_proto::pki::key::VerificationCode;
 
 use super::credential::{Credential, CredentialCheck};
 
@@ -49,11 +49,6 @@ impl Session {
 
 fn token_hash(token: &str) -> Digest {
     Digest::of(token.as_bytes())
-}
-
-/// A session's name in calls: its truncated hash, which reveals nothing about the token.
-fn session_code(hash: &Digest) -> Option<VerificationCode> {
-    hash.to_string().parse::<Fingerprint>().ok().map(|digest| digest.verification_code())
 }
 
 impl Sessions {
@@ -100,7 +95,7 @@ impl Sessions {
     /// Ends the sessions that `should_end` selects, and returns how many.
     pub(super) fn end_matching(&mut self, should_end: impl Fn(&VerificationCode, &Session) -> bool) -> usize {
         let before = self.0.len();
-        self.0.retain(|key, session| !session_code(key).is_some_and(|code| should_end(&code, session)));
+        self.0.retain(|key, session| !should_end(&VerificationCode::from_digest(key), session));
         before - self.0.len()
     }
 
@@ -109,18 +104,16 @@ impl Sessions {
         let current = current_token.map(token_hash);
         let own = self.0.iter().filter(|(_, session)| owner.is_none_or(|owner| session.credential.owner == *owner));
         let mut views: Vec<SessionView> = own
-            .filter_map(|(key, session)| {
-                Some(SessionView {
-                    code: session_code(key)?,
-                    owner: session.name.clone(),
-                    role: session.credential.scope,
-                    passkey: session.passkey.clone(),
-                    address: session.from,
-                    since: session.since,
-                    used_at: session.since.plus(session.used.saturating_sub(session.begun)),
-                    expires_at: session.expires_at(),
-                    current: current == Some(*key),
-                })
+            .map(|(key, session)| SessionView {
+                code: VerificationCode::from_digest(key),
+                owner: session.name.clone(),
+                role: session.credential.scope,
+                passkey: session.passkey.clone(),
+                address: session.from,
+                since: session.since,
+                used_at: session.since.plus(session.used.saturating_sub(session.begun)),
+                expires_at: session.expires_at(),
+                current: current == Some(*key),
             })
             .collect();
         views.sort_by_key(|view| view.since);

@@ -12,8 +12,6 @@ use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_daemon::text_file;
 use lucia_daemon::tls::{PeerTrust, client_config_with_roots, peer_client_config};
 use rustls::RootCertStore;
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject as _;
 use tokio::runtime::{Handle, Runtime};
 use tokio::task::AbortHandle;
 use tokio_postgres::config::{LoadBalanceHosts, TargetSessionAttrs};
@@ -315,14 +313,11 @@ fn read_password(file: &Path) -> Result<Zeroizing<String>, Failure> {
 }
 
 fn read_roots(ca_file: Option<&Path>) -> Result<PeerTrust, Failure> {
-    let certificates = match ca_file {
-        None => rustls_native_certs::load_native_certs().certs,
-        Some(file) => {
-            let unreadable = || format!("cannot read store.ca-file {}", file.display());
-            let pem = text_file::trim_lines(&text_file::read(file).or_failed(unreadable())?);
-            CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<_, _>>().or_failed(unreadable())?
-        }
-    };
-    PeerTrust::from_certificates(certificates)
-        .ok_or_else(|| Failure::new("no CA can verify PostgreSQL's certificate; name its PEM file in store.ca-file"))
+    let read =
+        |file: &Path| text_file::read_trimmed(file).or_failed(format!("cannot read store.ca-file {}", file.display()));
+    match ca_file.map(read).transpose()? {
+        Some(pem) => PeerTrust::from_pem(&pem),
+        None => PeerTrust::from_certificates(rustls_native_certs::load_native_certs().certs),
+    }
+    .ok_or_else(|| Failure::new("no CA can verify PostgreSQL's certificate; name its PEM file in store.ca-file"))
 }
