@@ -170,7 +170,7 @@ impl OrderPolicy {
 pub fn describe_root_access(rule_of: impl Fn(OrderKind) -> Rule) -> String {
     let kinds = OrderKind::ALL.iter().filter(|kind| kind.gives_root() && rule_of(**kind) == Rule::Allow);
     match kinds.map(|kind| kind.as_str()).collect::<Vec<_>>().as_slice() {
-        [] => "One owner alone cannot become root.".to_owned(),
+        [] => "No order of one owner alone gives root. SSH keys that are installed stay.".to_owned(),
         kinds => format!("One owner alone can become root through: {}", kinds.join(", ")),
     }
 }

@@ -142,7 +142,9 @@ fn set_rule_line(
         }
         let expected = expected_change(before);
         let edited = with_exemptions(&upsert_rule_line(&text, key, rule, insert_line), &expected.rules);
-        if super::parse(&edited).ok() != Some(expected) {
+        // Lines may have moved.
+        let without_lines = |file| PolicyFile { unknown_kinds: Vec::new(), ..file };
+        if super::parse(&edited).ok().map(without_lines) != Some(without_lines(expected)) {
             return Err(Failure::new(format!("/etc/lucia/{NAME} has no plain line for {key}; edit it by hand")).into());
         }
         Ok(Some(edited))
