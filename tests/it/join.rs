@@ -40,6 +40,23 @@ async fn the_controllers_approval_alone_installs_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn join_after_rekey_does_not_widen_a_missing_policy() {
+    use lucia_proto::orders::OrderKind;
+    use lucia_proto::owners::policy::Rule;
+    let (world, mut machine) = server();
+    let root = lucia_agent::host::root::Root::at(&world.path(DISK));
+    let rule_of_exec = || lucia_agent::owners::policy::read(&root).rules.effective_rule(OrderKind::Exec);
+    world.admit_by_journal();
+    machine.join_once().await.unwrap();
+    assert_eq!(rule_of_exec(), Rule::Allow);
+    std::fs::remove_file(machine.path("etc/lucia/agent-policy.toml")).unwrap();
+    machine.new_key().await;
+    std::fs::write(machine.path("etc/hostname"), "db2\n").unwrap();
+    machine.join_once().await.unwrap();
+    assert_eq!(rule_of_exec(), Rule::Forbid);
+}
+
+#[tokio::test(start_paused = true)]
 async fn join_cut_at_any_crash_point_continues() {
     for point in 0..500 {
         let (world, mut machine) = server();

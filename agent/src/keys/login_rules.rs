@@ -219,6 +219,16 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn account_is_blocked_when_sshd_reads_other_files() {
+        let (scratch, mut rules) = (Scratch::new(), LoginRules::default());
+        let runner = FakeRunner::new(|_| ScriptedResult::Exit(0, "authorizedkeysfile none\n"));
+        scratch.put("etc/ssh/sshd_config", "AuthorizedKeysFile none\n");
+        let account: AccountName = "a".parse().unwrap();
+        let found = rules.blocked_accounts(&scratch.root(), &runner, [&account].into_iter()).await;
+        assert!(found.get(&account).is_some_and(|why| why.contains("AuthorizedKeysFile")), "{found:?}");
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn failed_query_delays_no_other_account() {
         let (scratch, mut rules) = (Scratch::new(), LoginRules::default());
         let runner = FakeRunner::new(|call| match call {

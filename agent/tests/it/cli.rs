@@ -47,6 +47,12 @@ fn wrong_usage_is_64() {
 }
 
 #[test]
+fn policy_says_how_one_owner_can_be_root() {
+    let shown = text(&run_agent(&["policy", "show"]).stdout);
+    assert_eq!(shown.lines().filter(|line| line.contains("become root")).count(), 1, "{shown}");
+}
+
+#[test]
 fn a_copy_elsewhere_does_not_run_as_the_daemon() {
     let output = run_agent(&["managed-run"]);
     assert_eq!(output.status.code(), Some(10), "{}", text(&output.stderr));

@@ -344,21 +344,11 @@ impl LdapSession {
         self.modify_if_entry_exists(dn.as_str(), vec![Mod::Replace(attribute, values.iter().copied().collect())]).await
     }
 
-    /// Adds values to an attribute, in order and in one operation, and returns whether the entry exists.
+    /// Deletes and adds values of an attribute, in order and in one operation, and returns whether the entry exists.
     ///
     /// # Errors
     /// The directory refused, or the connection was lost.
-    pub async fn add_values_if_entry_exists(
-        &mut self,
-        dn: &str,
-        attribute: &str,
-        values: &[String],
-    ) -> Result<bool, DirectoryError> {
-        self.swap_values_if_entry_exists(dn, attribute, &[], values).await
-    }
-
-    /// As [`Self::add_values_if_entry_exists`], and first deletes other values in the same operation.
-    pub(super) async fn swap_values_if_entry_exists(
+    pub async fn swap_values_if_entry_exists(
         &mut self,
         dn: &str,
         attribute: &str,

@@ -403,6 +403,15 @@ async fn overriding_drop_in_is_reported() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn drop_in_is_removed_when_root_sets_other_locations() {
+    let (node, runner) = (DirectoryNode::configured("one").await, FakeRunner::new(succeed));
+    node.scratch.put("etc/ssh/sshd_config", "Include /etc/ssh/sshd_config.d/*.conf\nAuthorizedKeysFile none\n");
+    node.apply(&runner, &wanted("one")).await.unwrap();
+    assert!(!node.path(ConfigFile::Sshd).exists());
+    assert!(runner.take_calls().iter().any(|call| call == "reload ssh.service"));
+}
+
+#[tokio::test(start_paused = true)]
 async fn sshd_without_pam_gets_no_drop_in() {
     let node = DirectoryNode::new();
     let runner = FakeRunner::new(|request| match request {

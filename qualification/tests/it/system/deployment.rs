@@ -201,8 +201,9 @@ fn set_up(host: &Node) {
     // The certificate for browsers is also made for a site of an earlier version, whose root key is offline.
     let verify = "openssl verify -partial_chain -trusted /etc/lucia/browser-ca.pem -purpose sslserver \
         -untrusted /var/lib/lucia/worker/ca/issuing.pem /var/lib/lucia/controller/tls/endpoint.pem";
-    assert!(printed.contains("/etc/lucia/browser-ca.pem"), "{printed}");
-    sh(host, &format!("{verify} && rm /etc/lucia/browser-ca.pem && {SETUP} && {verify}"));
+    let upgraded = sh(host, &format!("{verify} && rm /etc/lucia/browser-ca.pem && {SETUP} && {verify}"));
+    let has_advice = [printed.contains("/etc/lucia/browser-ca.pem"), upgraded.contains("In each browser, remove")];
+    assert_eq!(has_advice, [true; 2], "{printed}{upgraded}");
 }
 
 #[test]

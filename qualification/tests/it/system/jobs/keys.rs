@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use lucia_qualification::backup::{fill_in_block, finish_review, set_up_backups, start_review};
 use lucia_qualification::node::Node;
+use lucia_qualification::packages::Suite;
 use lucia_qualification::quickstart::{PASSPHRASE, Quickstart, URL, answer_approval_prompts};
 use lucia_qualification::terminal::Terminal;
 use lucia_qualification::wait::wait_every;
 use serde_json::Value;
 
 use super::owner::{luciactl, luciactl_line, on_both_suites};
-use crate::fleet::{assert_exit, eventually, ok, sh, shell_block};
+use crate::fleet::{after_the_readme, assert_exit, eventually, ok, sh, shell_block};
 
 const WEB_1: &str = "10.73.0.13";
 const WEB_2: &str = "10.73.0.14";
@@ -126,6 +127,16 @@ fn local_flood_does_not_preserve_a_key(fleet: &Quickstart) {
     sh(server, "systemctl restart lucia-node-agent");
     revoke(fleet, "flooding");
     sh(server, "systemctl is-active flood && systemctl stop flood");
+}
+
+/// Outside `make soak`, the story above boots only Debian 13.
+#[test]
+fn join_leaves_socket_activated_sshd_running_on_debian_12() {
+    after_the_readme("keys-socket", Suite::Bookworm, 1, |_, fleet| {
+        allow_admin(fleet);
+        grant(fleet, "alice", "staying", "web-1");
+        socket_activated_sshd_survives_a_change(fleet);
+    });
 }
 
 fn socket_activated_sshd_survives_a_change(fleet: &Quickstart) {

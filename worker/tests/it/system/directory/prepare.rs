@@ -93,7 +93,7 @@ fn a_reader_reads_accounts_and_no_password_and_writes_nothing() {
     for target in [alice.dn.as_str(), dn.as_str()] {
         for attribute in ["description", "userPassword"] {
             let change = async |session: &mut LdapSession| {
-                session.add_values_if_entry_exists(target, attribute, &["mine".to_owned()]).await
+                session.swap_values_if_entry_exists(target, attribute, &[], &["mine".to_owned()]).await
             };
             let refused = ldap.connector().with_session(who, change);
             assert!(
@@ -111,7 +111,7 @@ fn drifted_rules_are_left_untouched() {
     let home = home(&slapd);
     let strange = "{0}to * by dn.regex=\"^uid=node-.*$\" write by * break".to_owned();
     let add = async |session: &mut LdapSession| {
-        session.add_values_if_entry_exists("olcDatabase={1}mdb,cn=config", "olcAccess", &[strange]).await
+        session.swap_values_if_entry_exists("olcDatabase={1}mdb,cn=config", "olcAccess", &[], &[strange]).await
     };
     assert!(slapd.as_config(add).unwrap());
     let before = rules(&slapd);
@@ -129,7 +129,7 @@ fn add_samba_hash(slapd: &Slapd) -> &'static str {
     let add = async |session: &mut LdapSession| {
         let values = [schema.to_owned()];
         session
-            .add_values_if_entry_exists("cn={3}inetorgperson,cn=schema,cn=config", "olcAttributeTypes", &values)
+            .swap_values_if_entry_exists("cn={3}inetorgperson,cn=schema,cn=config", "olcAttributeTypes", &[], &values)
             .await
     };
     assert!(slapd.as_config(add).unwrap());
@@ -137,13 +137,20 @@ fn add_samba_hash(slapd: &Slapd) -> &'static str {
     let class = "( 1.3.6.1.4.1.7165.2.2.99 NAME 'sambaAccountOfATest' SUP top AUXILIARY MAY sambaNTPassword )";
     let add = async |session: &mut LdapSession| {
         let values = [class.to_owned()];
-        session.add_values_if_entry_exists("cn={3}inetorgperson,cn=schema,cn=config", "olcObjectClasses", &values).await
+        session
+            .swap_values_if_entry_exists("cn={3}inetorgperson,cn=schema,cn=config", "olcObjectClasses", &[], &values)
+            .await
     };
     assert!(slapd.as_config(add).unwrap());
     let give = async |session: &mut LdapSession| {
-        session.add_values_if_entry_exists(alice, "objectClass", &["sambaAccountOfATest".to_owned()]).await?;
+        session.swap_values_if_entry_exists(alice, "objectClass", &[], &["sambaAccountOfATest".to_owned()]).await?;
         session
-            .add_values_if_entry_exists(alice, "sambaNTPassword", &["8846F7EAEE8FB117AD06BDD830B7586C".to_owned()])
+            .swap_values_if_entry_exists(
+                alice,
+                "sambaNTPassword",
+                &[],
+                &["8846F7EAEE8FB117AD06BDD830B7586C".to_owned()],
+            )
             .await
     };
     assert!(slapd.ldap().with_session(give).unwrap());
@@ -183,7 +190,7 @@ fn rules_of_the_previous_release_are_replaced() {
         format!("{{2}}to * by {readers} read by * break"),
     ];
     let add = async |session: &mut LdapSession| {
-        session.add_values_if_entry_exists("olcDatabase={1}mdb,cn=config", "olcAccess", &former).await
+        session.swap_values_if_entry_exists("olcDatabase={1}mdb,cn=config", "olcAccess", &[], &former).await
     };
     assert!(slapd.as_config(add).unwrap());
     let before = rules(&slapd);

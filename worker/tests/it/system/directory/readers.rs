@@ -117,7 +117,7 @@ fn as_writer(slapd: &Slapd) -> Ldap {
     let rule =
         format!("{{0}}to dn.subtree=\"{}\" by dn.exact=\"{WRITER}\" write by * break", ldap.services_dn().unwrap());
     let allow = async |session: &mut LdapSession| {
-        session.add_values_if_entry_exists("olcDatabase={1}mdb,cn=config", "olcAccess", &[rule]).await
+        session.swap_values_if_entry_exists("olcDatabase={1}mdb,cn=config", "olcAccess", &[], &[rule]).await
     };
     assert!(slapd.as_config(allow).unwrap());
     slapd.write_secret(PASSWORD_FILE, "of the writer");
