@@ -327,7 +327,7 @@ mod tests {
             ("no TOML", "ssh-key: allow", |_| ()),
             ("an unknown kind", "default = \"allow\"\nexecute = \"allow\"\n", |_| ()),
             ("an unknown rule", "ssh-key = \"yes\"\n", |_| ()),
-            ("not text", good, |at| std::fs::write(at, [0xff, 0xfe]).unwrap()),
+            ("not text", good, |at| std::fs::write(at, [b'#', 0xe9]).unwrap()),
             ("too long", good, |at| std::fs::write(at, " ".repeat(16 * 1024 + 1)).unwrap()),
         ];
         for (name, text, spoil) in cases {
@@ -396,7 +396,9 @@ mod tests {
         for default in ["", "default = \"forbid\"\n"] {
             let Policy { rules, refused, .. } =
                 read(&format!("{default}later = \"allow\"\nssh-key = \"two-owners\"\n"));
-            assert!(matches!(refused, Some(PolicyError::UnknownKinds(kinds)) if kinds == ["later"]));
+            assert!(
+                matches!(refused, Some(PolicyError::UnknownKinds(kinds)) if kinds.len() == 1 && kinds[0].starts_with("later in line "))
+            );
             for kind in OrderKind::ALL {
                 let want = if *kind == OrderKind::SshKey { Rule::TwoOwners } else { Rule::Forbid };
                 assert_eq!(rules.effective_rule(*kind), want, "{kind:?}");

@@ -26,21 +26,21 @@ impl Storage {
         mount.map(|(kind, source)| Self::of_mount(kind, source, Path::new("/sys/class/block"))).unwrap_or_default()
     }
 
-    fn of_mount(kind: &str, source: &str, devices: &Path) -> BTreeSet<Self> {
-        let device = || devices.join(Path::new(source).canonicalize().ok()?.file_name()?).canonicalize().ok();
+    fn of_mount(kind: &str, source: &str, by_name: &Path) -> BTreeSet<Self> {
+        let volume = || by_name.join(Path::new(source).canonicalize().ok()?.file_name()?).canonicalize().ok();
         match kind {
             "tmpfs" | "ramfs" => [Self::Memory].into(),
             "zfs" => source.split('/').take(1).map(|pool| Self::Named(pool.to_owned())).collect(),
-            _ => device().map_or_else(|| [Self::Named(source.to_owned())].into(), |device| Self::disks_of(&device)),
+            _ => volume().map_or_else(|| [Self::Named(source.to_owned())].into(), |volume| Self::disks_of(&volume)),
         }
     }
 
-    fn disks_of(device: &Path) -> BTreeSet<Self> {
-        let below = device.join("slaves").read_dir().into_iter().flatten().flatten();
-        let whole = device.parent().filter(|_| device.join("partition").exists()).map(Path::to_owned);
+    fn disks_of(volume: &Path) -> BTreeSet<Self> {
+        let below = volume.join("slaves").read_dir().into_iter().flatten().flatten();
+        let whole = volume.parent().filter(|_| volume.join("partition").exists()).map(Path::to_owned);
         let below = below.filter_map(|entry| entry.path().canonicalize().ok()).chain(whole);
-        let disks: BTreeSet<_> = below.flat_map(|device| Self::disks_of(&device)).collect();
-        if disks.is_empty() { [Self::Disk(device.to_owned())].into() } else { disks }
+        let disks: BTreeSet<_> = below.flat_map(|volume| Self::disks_of(&volume)).collect();
+        if disks.is_empty() { [Self::Disk(volume.to_owned())].into() } else { disks }
     }
 }
 
@@ -57,12 +57,12 @@ mod tests {
         for dir in ["sda/sda1/partition", "sda/sda2/partition", "sdb/sdb1/partition", "dm-0/slaves"] {
             std::fs::create_dir_all(sys.join(dir)).unwrap();
         }
-        for (device, link) in [("sda/sda1", "sda1"), ("sdb/sdb1", "sdb1"), ("sda/sda2", "dm-0/slaves/sda2")] {
-            symlink(sys.join(device), sys.join(link)).unwrap();
+        for (volume, link) in [("sda/sda1", "sda1"), ("sdb/sdb1", "sdb1"), ("sda/sda2", "dm-0/slaves/sda2")] {
+            symlink(sys.join(volume), sys.join(link)).unwrap();
         }
-        let device = |name| Storage::of_mount("ext4", sys.join(name).to_str().unwrap(), &sys);
-        assert_eq!(device("dm-0"), device("sda1"));
-        assert!(device("sdb1").is_disjoint(&device("sda1")));
+        let volume = |name| Storage::of_mount("ext4", sys.join(name).to_str().unwrap(), &sys);
+        assert_eq!(volume("dm-0"), volume("sda1"));
+        assert!(volume("sdb1").is_disjoint(&volume("sda1")));
         let zfs = |dataset| Storage::of_mount("zfs", dataset, &sys);
         assert_eq!((zfs("tank/root") == zfs("tank/home"), zfs("tank/root") == zfs("usb/lucia")), (true, false));
         assert!(Storage::under(Path::new("/dev/shm")).contains(&Storage::Memory));

@@ -150,6 +150,7 @@ fn is_hash_line(body: &Body, line: &str) -> bool {
     line.ends_with(&match body {
         Body::Exec(exec) => exec.script.sha256().to_string(),
         Body::ExecStop(stop) => stop.order.to_string(),
+        Body::Cancel(cancel) => cancel.order.to_string(),
         Body::Admit(admit) => admit.fingerprint.to_string(),
         Body::ReleaseLapse(release) => release.fingerprint.to_string(),
         Body::JoinToken(token) => token.fingerprint().to_string(),

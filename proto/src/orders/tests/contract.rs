@@ -38,9 +38,13 @@ fn every_kind_satisfies_the_order_contract() {
         let at = |now| Some(freshness::WorkerTime::from_worker_clock(now, 3, 5));
         let early = NOW.minus(ORDER_AHEAD).minus(SECOND);
         let young = OrderMemory::starting_at(early);
-        assert_refused(&order, &CheckContext { time: None, ..by }, OrderCode::NoFreshness);
-        let too_early = if kind.is_state() { OrderCode::NoFreshness } else { OrderCode::NotYet };
-        assert_refused(&order, &CheckContext { time: at(early), memory: &young, ..by }, too_early);
+        if body.is_revocation() {
+            order.verify(&CheckContext { time: None, ..by }).unwrap();
+        } else {
+            assert_refused(&order, &CheckContext { time: None, ..by }, OrderCode::NoFreshness);
+            let too_early = if kind.is_state() { OrderCode::NoFreshness } else { OrderCode::NotYet };
+            assert_refused(&order, &CheckContext { time: at(early), memory: &young, ..by }, too_early);
+        }
         assert_eq!(body.state_change().is_some(), kind.is_state(), "{kind:?}");
         let late = order.verify(&CheckContext { time: at(NOW.plus(ORDER_LIFETIME_MAX).plus(SECOND)), ..by });
         assert_eq!(late.err().map(|why| why.code()), (!kind.is_state()).then_some(OrderCode::Expired), "{kind:?}");

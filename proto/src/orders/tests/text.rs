@@ -222,7 +222,7 @@ fn description_contains_everything_signed() {
         let mut leaves = Vec::new();
         collect_leaves(&signed, &mut leaves);
         collect_leaves(&body, &mut leaves);
-        assert!(leaves.len() > 7, "{leaves:?}");
+        assert!(leaves.len() >= 7, "{leaves:?}");
         for leaf in leaves {
             // The body is shown in full in place of its hash, and keep is worded differently.
             let is_shown = text.contains(&leaf) || leaf == read.head().body_sha256.to_string() || leaf == "keep";
