@@ -176,7 +176,9 @@ impl<R: Runner, D: Directory> ChangeContext<'_, R, D> {
         let last_working = files::load_last_working(self.state);
         let found =
             [self.read_existing_file(ConfigFile::Sssd, wanted)?, self.read_existing_file(ConfigFile::Sshd, wanted)?];
-        if let Some(reader) = reader {
+        let has_custom_keys_file = sshd_settings::has_custom_keys_file(self.root);
+        // An outage of the directory must not keep a drop-in that overrides root's setting.
+        if let Some(reader) = reader.filter(|_| !has_custom_keys_file || found[1] == ExistingFile::Missing) {
             self.probe_directory(reader).await?;
         }
         let mut wanted = wanted.clone();
@@ -187,7 +189,7 @@ impl<R: Runner, D: Directory> ChangeContext<'_, R, D> {
             wanted.sshd = None;
         }
         // Root may have set its own since the drop-in was written. The next turn says how to add the fleet's keys.
-        if sshd_settings::has_custom_keys_file(self.root) {
+        if has_custom_keys_file {
             wanted.sshd = None;
         }
         let wanted = &wanted;

@@ -8,7 +8,7 @@ use crate::host::read;
 use crate::host::root::Root;
 use crate::systemd::program::SSHD_CONFIG;
 
-const INCLUDE_DEPTH_MAX: u8 = 3;
+const INCLUDE_DEPTH_MAX: u8 = 8;
 const FILE_MAX: u64 = 1 << 20;
 
 /// Returns every setting in lower case.
@@ -57,16 +57,17 @@ fn read_settings(root: &Root, path: &Path, skipped: &str, depth: u8) -> Vec<Stri
 
 fn included_files(root: &Root, pattern: &str, skipped: &str) -> Vec<PathBuf> {
     let pattern = Path::new("/etc/ssh").join(pattern.trim_matches('"'));
-    let (Some(dir), Some(name)) = (pattern.parent(), pattern.file_name()) else { return Vec::new() };
-    let is_included = |found: &str| found != skipped && matches_pattern(&name.to_string_lossy(), found);
-    read::sorted_entry_names(&root.join(&dir.to_string_lossy()), is_included)
-        .iter()
-        .map(|found| dir.join(found))
+    let base = glob::Pattern::escape(root.path().to_string_lossy().trim_end_matches('/'));
+    let options = glob::MatchOptions { require_literal_leading_dot: true, ..glob::MatchOptions::new() };
+    let found = glob::glob_with(&format!("{base}{}", pattern.display()), options).into_iter().flatten().flatten();
+    found
+        .filter(|file| !file.ends_with(skipped) || skipped.is_empty())
+        .filter_map(|file| Some(Path::new("/").join(file.strip_prefix(root.path()).ok()?)))
         .collect()
 }
 
 pub(crate) fn words(line: &str) -> impl Iterator<Item = &str> {
-    line.split([' ', '\t', '=']).filter(|word| !word.is_empty())
+    line.split([' ', '\t', '=']).filter(|word| !word.is_empty()).take_while(|word| !word.starts_with('#'))
 }
 
 pub(crate) fn keyword(line: &str) -> &str {
@@ -99,11 +100,15 @@ mod tests {
     fn only_roots_own_global_locations_are_custom() {
         let scratch = Scratch::new();
         scratch.put("etc/ssh/sshd_config.d/10-lucia.conf", DROP_IN);
+        scratch.put("etc/ssh/site/a/50-x.conf", "AuthorizedKeysFile none");
         for (file, text, is_custom) in [
             ("sshd_config", "AuthorizedKeysFile none", true),
             ("sshd_config", "authorizedkeysfile=\"/etc/ssh/keys/%u\"\r", true),
             ("sshd_config.d/50-own.conf", "AuthorizedKeysFile .ssh/authorized_keys", true),
             ("sshd_config", "AuthorizedKeysFile\t.ssh/authorized_keys  .ssh/authorized_keys2", false),
+            ("sshd_config", "AuthorizedKeysFile .ssh/authorized_keys .ssh/authorized_keys2 # default", false),
+            ("sshd_config", "Include /etc/ssh/site/*/[0-9]*.conf", true),
+            ("sshd_config", "Include site/a/[a-z]*.conf", false),
             ("sshd_config", "#AuthorizedKeysFile none", false),
             ("sshd_config", "Match User git\n  AuthorizedKeysFile none", false),
         ] {

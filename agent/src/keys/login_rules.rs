@@ -60,6 +60,8 @@ impl LoginRules {
         let lacks_our_keys =
             !settings.is_empty() && !sshd_settings::global_keys_file(settings).is_some_and(is_drop_in_active);
         let may_differ = lacks_our_keys
+            // One under `Match all` overrides ours.
+            || settings.iter().filter(|line| keyword(line) == "authorizedkeysfile").count() > 1
             || settings.iter().any(|line| PER_ACCOUNT.contains(&keyword(line)) && !is_default_setting(line));
         self.answers.retain(|account, _| may_differ && accounts.contains(&account));
         self.failed.retain(|account| self.answers.contains_key(account));

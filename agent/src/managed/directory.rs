@@ -181,7 +181,9 @@ impl<'a, R: Runner, D: Directory> DirectoryLoop<'a, R, D> {
             match self.tick().await {
                 Ok(pause) => {
                     self.shared.set_watchdog_deadline("directory", pause);
-                    let _ = timeout(pause, self.settings.changed()).await;
+                    if timeout(pause, self.settings.changed()).await.is_ok() {
+                        self.probes_left = 0;
+                    }
                 }
                 Err(error) => return crate::host::error_chain(&error),
             }
