@@ -16,6 +16,7 @@ use lucia_proto::orders::{Body, CancelOrder, Draft, OrderCode, OrderId, Terms};
 use lucia_proto::pki::key::VerificationCode;
 
 use super::jobs::watch_job;
+use crate::client::Client;
 use crate::orders::rollout::{self, JobPlan, WaveOptions};
 use crate::orders::sign::{self, SignError};
 use crate::orders::{order, state_orders, worker_time};
@@ -42,8 +43,8 @@ problems! {
 
 /// Cancel the waves of a rollout that have not started. Running jobs finish.
 ///
-/// A stack's waves do not expire, so this also signs their cancellation, without a question. Nodes then refuse them. Do
-/// that for a rollout that has stopped by itself too.
+/// A stack's orders do not expire, so this also signs their cancellation, without a question. Nodes that have not accepted
+/// one then refuse it. That also works for a single order, and for a rollout that has stopped by itself.
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "Example:\n  luciactl orders cancel 1a2b-3c4d-5e6f")]
 pub(crate) struct CancelArgs {
@@ -55,37 +56,57 @@ pub(super) async fn cancel_rollout(session: &Session, args: CancelArgs) -> Resul
     let code = &sign::resolve_order_code(&session.client, &args.code, false).await?;
     let client = &session.client;
     let (mut view, mut refusal): (RolloutView, _) = match client.call(PeopleCall::CancelRollout, code).await {
-        // No wave was waiting, but those that had stopped may still lack a signature.
-        Err(error) if error.refusal_code() == Some(Code::OrderRefused) => {
-            (client.call(PeopleCall::Rollout, code).await?, Some(error))
+        // No wave was waiting, but a stack's order may still lack a cancellation.
+        Err(error) if matches!(error.refusal_code(), Some(Code::OrderRefused | Code::DraftNotFound)) => {
+            (fetch_as_rollout(client, code).await?, Some(error))
         }
         view => (view?, None),
     };
-    if view.waves.iter().any(|wave| wave.kind.is_state()) && sign_cancellations(session, code).await? > 0 {
-        (view, refusal) = (client.call(PeopleCall::Rollout, code).await?, None);
+    let is_stack = view.waves.iter().any(|wave| wave.kind.is_state() && wave.kind.is_job());
+    if is_stack && sign_cancellations(session, code, &view).await? > 0 {
+        (view, refusal) = (fetch_as_rollout(client, code).await?, None);
     }
     refusal.map_or(Ok(()), Err)?;
     let stopped = view.waves.iter().filter(|wave| wave.has_wave_state(WaveState::Stopped));
-    let stopped = pluralize(stopped.count() as u64, "wave");
-    session
-        .out
-        .print(&view, || format!("{stopped} will not start. Running jobs finish; see luciactl orders result {code}\n"))
+    let stopped = Some(stopped.count() as u64).filter(|count| *count > 0 || !is_stack);
+    let stopped = stopped.map(|count| format!("{} will not start. ", pluralize(count, "wave"))).unwrap_or_default();
+    let refused = if is_stack { "Nodes that have not accepted the order refuse it. " } else { "" };
+    session.out.print(&view, || format!("{stopped}{refused}Running jobs finish; see luciactl orders result {code}\n"))
 }
 
-/// Signs a cancellation for each stopped wave that has none yet. Returns how many.
-async fn sign_cancellations(session: &Session, code: &VerificationCode) -> Result<usize, Failure> {
+/// An order without waves counts as a rollout of one.
+async fn fetch_as_rollout(client: &Client, code: &VerificationCode) -> Result<RolloutView, Failure> {
+    match client.call(PeopleCall::Rollout, code).await {
+        Err(error) if error.refusal_code() == Some(Code::DraftNotFound) => {
+            let waves = vec![client.fetch_order_progress(code, None).await?];
+            Ok(RolloutView { code: code.clone(), rules: WaveOptions::default().rules(), waves })
+        }
+        view => Ok(view?),
+    }
+}
+
+/// Signs a cancellation for each wave that some node could still accept, unless it has one. Returns how many.
+async fn sign_cancellations(session: &Session, code: &VerificationCode, view: &RolloutView) -> Result<usize, Failure> {
     let client = &session.client;
     let me = session.require_owner("the controller has stopped the waves, but signing their cancellation")?;
     let known = state_orders::fetch_and_resend(client, me).await?;
     let is_wanted = |wave: &ProgressView| {
         let cancellation = Body::Cancel(CancelOrder { order: wave.order });
-        wave.has_wave_state(WaveState::Stopped) && !known.iter().any(|one| one.is_verified && one.body == cancellation)
+        wave.nodes.iter().any(|node| matches!(node.stage, NodeStage::Waiting | NodeStage::Skipped))
+            && !known.iter().any(|one| one.is_verified && one.body == cancellation)
     };
     let typed: DraftView = client.call(PeopleCall::Draft, code).await?;
-    let waves = rollout::fetch_waves(client, me, code, &typed.draft, is_wanted).await?.map(|(_, waves)| waves);
+    let waves = rollout::fetch_waves(client, me, code, &typed.draft, is_wanted).await?;
+    let waves = match waves {
+        Some((_, waves)) => waves,
+        None => {
+            sign::parse_and_check_draft(&typed.draft, code, &me.fleet_digest())?;
+            Vec::from_iter(view.waves.iter().any(is_wanted).then_some(typed))
+        }
+    };
     let now = worker_time::date_order(client, me, true).await?;
     let mut drafts = Vec::new();
-    for wave in waves.iter().flatten().filter(|wave| !wave.signatures.is_empty()) {
+    for wave in waves.iter().filter(|wave| !wave.signatures.is_empty()) {
         let read = wave.draft.parse().map_err(SignError::Draft)?;
         let body = Body::Cancel(CancelOrder { order: OrderId::from_head_json(&wave.draft.head_json) });
         // A node that has to forget the cancellation refuses everything up to its date.

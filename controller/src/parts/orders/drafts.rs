@@ -547,6 +547,15 @@ impl Orders {
                     format!("Dropping a signed revocation needs your owner key. Run: luciactl orders drop {code}");
                 return Err(Refusal::new(Code::RoleRequired, message));
             }
+            if existing.kind().is_job()
+                && orders.lacks_signed_cancellation(existing)
+                && !existing.all_targets_removed(|node| self.fleet.is_member(node))
+            {
+                let message = format!(
+                    "Its signature does not expire, so first have the nodes refuse it: luciactl orders cancel {code}"
+                );
+                return Err(Refusal::new(Code::OrderRefused, message));
+            }
             if orders.has_waiting_wave_in_rollout(existing, now) {
                 if !orders.rollout_waves(existing).all(TrackedOrder::is_unstarted_wave) {
                     let message = format!(

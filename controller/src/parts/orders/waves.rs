@@ -52,8 +52,8 @@ impl OrderBook {
         wave.ok_or_else(|| Refusal::new(Code::DraftNotFound, format!("Order {code} has no waves, or does not exist.")))
     }
 
-    /// Whether some node would still accept this stopped wave from a stolen controller, however late.
-    fn lacks_signed_cancellation(&self, wave: &TrackedOrder) -> bool {
+    /// Whether some node would still accept this order from a stolen controller, however late.
+    pub(super) fn lacks_signed_cancellation(&self, wave: &TrackedOrder) -> bool {
         let cancels_it = |other: &TrackedOrder| {
             other.row.signed_at.is_some() && other.body == Body::Cancel(CancelOrder { order: wave.id })
         };

@@ -67,5 +67,13 @@ fn stopped_waves_of_a_stack_are_canceled_on_their_nodes() {
         let result = run(&format!("{}; test $? = 1", cancel.replace("cancel", "result")));
         assert!(result.contains("stopped") && !result.contains("orders cancel"), "{result}");
         assert!(!run(&format!("! {cancel}")).contains("(cancel)"));
+
+        // One order, for a node that is off.
+        sh(&fleet.servers["web-3"], "systemctl stop lucia-node-agent");
+        let shown = run("luciactl stack deploy /srv/shop web-3 --yes --no-wait");
+        let code = shown.rsplit_once("orders result ").unwrap().1.split_whitespace().next().unwrap();
+        assert_eq!(run(&format!("luciactl orders cancel {code}")).matches("(cancel)").count(), 1);
+        sh(&fleet.servers["web-3"], "systemctl start lucia-node-agent");
+        eventually(&fleet.site, &format!("luciactl orders list | grep ^{code} | grep replaced"));
     });
 }
