@@ -341,6 +341,7 @@ async fn restore_revokes_order_passkeys_and_resumes_backups() {
     let owners = operator.run("worker owner list").unwrap();
     assert!(owners.contains(&lasting) && !owners.contains(&removed), "{owners}");
     operator.run("worker backup now --if-due; restore worker-backups/*.age --check").unwrap();
+    operator.run("rm -r worker-backups; worker backup now; restore worker-backups/*.age --check").unwrap();
 }
 
 /// Returns the names of the checks that found a problem, and all problems as text.

@@ -97,7 +97,9 @@ pub fn store(
         failure.as_ref().map_or(Ok(()), |_| Err(io::ErrorKind::Other.into()))
     });
     failure.map_or_else(|| Ok(written?), Err)?;
-    for old in superseded(&opened.list(ENTRIES_MAX)?.names, fleet, at, spared_until) {
+    let mut names = opened.list(ENTRIES_MAX)?.names;
+    names.retain(|name| !opened.entry_path(name).is_dir());
+    for old in superseded(&names, fleet, at, spared_until) {
         opened.remove_if_exists(old).or_failed("the new one is complete, but an old one cannot be deleted")?;
     }
     Ok(dir.join(name.as_str()))

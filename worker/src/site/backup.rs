@@ -79,7 +79,7 @@ pub(crate) fn run(verb: BackupVerb, settings_path: &Path) -> VerbResult {
 }
 
 fn set_up(site: &Site<'_>, to: PathBuf, recipient: Option<&str>) -> VerbResult {
-    let recipient = recipient.map(|text| parse_argument("--recipient", text)).transpose()?;
+    let recipient = recipient.map(|text| parse_argument("--recipient", text.trim())).transpose()?;
     let fleet = read_fleet(site.config)?;
     age::check_installed()?;
     prepare_directory(site, &to)?;
@@ -195,6 +195,10 @@ fn back_up(
     retention: Retention,
     former: Option<&LastBackup>,
 ) -> Result<String, Failure> {
+    // The settings outlast a loss of /var.
+    if settings.to == site.default_backup_dir() {
+        site.create_default_backup_dir()?;
+    }
     let (last, is_local) = (LastBackup::read(site.config).unwrap_or_default(), settings.is_local(site.config));
     if settings.shares_file_system(site.config) {
         check_room(&settings.to, last.file.as_deref())?;

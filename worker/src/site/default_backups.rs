@@ -28,11 +28,15 @@ impl Site<'_> {
         if self.has_units() { DIR.into() } else { sibling_dir(&self.config.state_dir, "-backups") }
     }
 
+    pub(super) fn create_default_backup_dir(&self) -> Result<PathBuf, Failure> {
+        let dir = self.default_backup_dir();
+        let created = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir);
+        created.or_failed(format!("cannot create {}", dir.display())).map(|()| dir)
+    }
+
     /// Writes the settings, and makes no backup. Without a `recipient`, it leaves a recovery key beside them.
     pub(super) fn set_up_default_backups(&self, fleet: Digest, recipient: Option<Recipient>) -> Result<(), Failure> {
-        let (dir, to) = (settings_dir(self.settings_path), self.default_backup_dir());
-        let created = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&to);
-        created.or_failed(format!("cannot create {}", to.display()))?;
+        let (dir, to) = (settings_dir(self.settings_path), self.create_default_backup_dir()?);
         let own_key = || RecoveryKey::read_or_create(dir, fleet, now()).map(|key| key.recipient);
         let settings = BackupSettings::new(to, recipient.map_or_else(own_key, Ok)?)?;
         let status = BackupStatus { is_local: settings.is_local(self.config), ..BackupStatus::default() };

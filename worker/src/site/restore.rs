@@ -445,7 +445,10 @@ impl Restoration<'_> {
         if self.includes(SitePart::Worker) {
             steps.push("After a theft, even one that you had dealt with since the backup: lucia-enrollment-worker ca renew --revoke --root-key FILE");
         }
-        steps.push("Keep a copy of the recovery key elsewhere, and delete it from this host.");
+        // `backup setup` hands over the site's own file.
+        if self.args.key != recovery_key::path(settings_dir(self.site.settings_path)) {
+            steps.push("Keep a copy of the recovery key elsewhere, and delete it from this host.");
+        }
         steps.push("Check the site. Nodes reconnect within five minutes: lucia-enrollment-worker doctor");
         steps.push("Go through \"Check what the backup missed\" in the guide for backups.");
         format_next_steps(&steps)

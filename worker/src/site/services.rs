@@ -150,6 +150,8 @@ impl Site<'_> {
             return false;
         }
         systemctl(&["enable", "--now", BACKUP_TIMER]).err().iter().for_each(warn);
+        // Until it has run, the finding about a backup that failed before the restore stays.
+        systemctl(&["start", "--no-block", "lucia-backup.service"]).err().iter().for_each(warn);
         // An operator who has disabled the unit wants no alerts from this host.
         let has_connector = self.settings_path.with_file_name("connector.credentials").exists();
         if !has_connector || systemctl(&["is-enabled", CONNECTOR]).is_err() {

@@ -63,7 +63,9 @@ impl Trust {
     /// The library's own text may contain the host name.
     pub(crate) fn explain_handshake(error: &std::io::Error, if_refused: &str) -> PeerError {
         if let Some(defect) = certificate_defect(error) {
-            return PeerError::new(format!("{defect}. Or trust it as it is, with certificate-sha256"));
+            return PeerError::new(format!(
+                "{defect}. If it signs itself, also name it in ca-file. Or trust it as it is, with certificate-sha256"
+            ));
         }
         PeerError::new(match classify_error(error) {
             TlsFailure::Certificate => if_refused,
