@@ -95,6 +95,8 @@ pub(super) enum Cause {
     OtherName,
     /// Orders are refused because the worker time is missing or stale.
     WorkerTime,
+    /// The policy has an error, or a line that this agent does not know.
+    Policy,
     /// The clock is wrong, but nothing has failed because of it yet.
     ClockSkew,
     Healthy,
@@ -228,6 +230,7 @@ impl<'a> HealthInput<'a> {
         }
         let failed = status.directory.as_ref().is_some_and(|report| report.state == DirectoryState::Failed);
         all.extend(failed.then_some(Directory));
+        all.extend(status.owners.iter().flat_map(|owners| &owners.policy_refused).map(|_| Cause::Policy));
         all.extend(
             status.clock_offset_seconds.is_some_and(|secs| secs.unsigned_abs() > SKEW_MAX_SECS).then_some(ClockSkew),
         );
@@ -305,6 +308,10 @@ impl<'a> HealthInput<'a> {
             Cause::WorkerTime => {
                 let why = self.worker_time_problem().unwrap_or_default();
                 (format!("Heartbeats are accepted, but the worker {why}"), None)
+            }
+            Cause::Policy => {
+                let what = status.owners.as_ref().and_then(|owners| owners.policy_refused.clone());
+                (format!("The policy {}", what.unwrap_or_default()), hint("correct it, and check it with `lucia-node-agent policy show`"))
             }
             Cause::ClockSkew => {
                 (format!("Clock skew: {}", self.describe_clock_skew().unwrap_or_default()), hint(SET_CLOCK))

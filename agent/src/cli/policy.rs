@@ -123,6 +123,7 @@ fn print_policy(root: &Root, json: bool) -> Result<(), Exit> {
         };
         print(&format_rows(&rules.iter().map(line).collect::<Vec<_>>()));
         print(&describe_root_access(|kind| policy.rules.effective_rule(kind)));
+        print("That is by this node's policy. The roster's can be stricter: lucia-node-agent status");
         print(&format!(
             "Reads that this node allows: {}",
             if queries.is_empty() { "none".to_owned() } else { queries.join(", ") }

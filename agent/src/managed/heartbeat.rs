@@ -354,6 +354,9 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
         let drawn = drawn.inspect_err(|error| tracing::warn!("{}", crate::host::error_chain(error))).ok().flatten();
         let mut orders = inbox.build_report(drawn.as_deref(), since_boot);
         let mut extensions = agent::heartbeat_extensions(crate::host::build::version(), &policy.rules);
+        if !policy.is_usable() {
+            extensions = extensions.with(agent::INVALID_POLICY, "yes");
+        }
         let release = self.shared.release.borrow().clone();
         if let Some(package) = release.package {
             extensions = extensions.with(PACKAGE_VERSION, package.as_str());

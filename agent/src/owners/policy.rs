@@ -15,7 +15,7 @@ use lucia_proto::node::agent::{LEGACY_KINDS, node_order_kinds};
 use lucia_proto::node::logs::LogSource;
 use lucia_proto::node::queries::QueryKind;
 use lucia_proto::orders::OrderKind;
-use lucia_proto::owners::policy::{LenientPolicy, OrderPolicy, Rule};
+use lucia_proto::owners::policy::{LenientPolicy, OrderPolicy, ROOT_THROUGH, Rule};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use toml::Spanned;
@@ -150,15 +150,23 @@ pub fn read(root: &Root) -> Policy {
             refused: None,
             fallback_source: RuleSource::BuiltIn,
         },
+        Ok(Some(text)) if text.trim().is_empty() => {
+            Policy::forbid_all_after_error(PolicyError::Invalid("it is empty".to_owned()))
+        }
         Ok(Some(text)) => parse(&text).map_or_else(Policy::forbid_all_after_error, restrict_to_known_kinds),
         Err(error) => Policy::forbid_all_after_error(error),
     };
-    if !policy.is_usable() {
-        // A typo must lock no owner out. These accounts were allowed when they got their keys.
-        let names = sorted_entry_names(&root.join(etc::EtcDir::AuthorizedKeys.path()), |_| true);
-        policy.local_accounts = names.iter().filter_map(|name| name.parse().ok()).collect();
+    // Neither a typo nor a lost file must lock an owner out.
+    if policy.fallback_source != RuleSource::Default {
+        policy.local_accounts = accounts_with_keys(root);
     }
     policy
+}
+
+/// Returns the accounts that have a file of the fleet's keys. They were allowed when they got it.
+fn accounts_with_keys(root: &Root) -> BTreeSet<AccountName> {
+    let names = sorted_entry_names(&root.join(etc::EtcDir::AuthorizedKeys.path()), |_| true);
+    names.iter().filter_map(|name| name.parse().ok()).collect()
 }
 
 fn built_in_rules() -> OrderPolicy {
@@ -185,10 +193,12 @@ pub fn read_text(root: &Root) -> Result<Option<String>, PolicyError> {
 /// Keeps the part that applies to this agent. An order that restores a newer agent must not be refused because the
 /// policy names that agent's kinds.
 fn restrict_to_known_kinds(file: PolicyFile) -> Policy {
-    let PolicyFile { rules, local_accounts, queries, logs, script_seconds_max, unknown_kinds: kinds } = file;
+    let PolicyFile { rules, local_accounts, queries, logs, script_seconds_max, unknown_kinds: mut kinds, unknown_asks } =
+        file;
     if rules.default_rule() != Rule::Forbid && !kinds.is_empty() {
         return Policy::forbid_all_after_error(PolicyError::UnknownKindsWithDefault(kinds));
     }
+    kinds.extend(unknown_asks);
     let refused = (!kinds.is_empty()).then_some(PolicyError::UnknownKinds(kinds));
     Policy { rules, local_accounts, queries, logs, script_seconds_max, refused, fallback_source: RuleSource::Default }
 }
@@ -202,6 +212,8 @@ struct PolicyFile {
     script_seconds_max: u32,
     /// Each with its line, since it may be a typo.
     unknown_kinds: Vec<String>,
+    /// Likewise. They are forbidden whatever the default is.
+    unknown_asks: Vec<String>,
 }
 
 /// The keys of [`PolicyTables`]. All others are rules.
@@ -212,7 +224,8 @@ const TABLES: [&str; 3] = ["ssh-keys", "scripts", "asks"];
 struct PolicyTables {
     ssh_keys: Option<SshKeysTable>,
     scripts: Option<ScriptsTable>,
-    asks: Option<toml::Value>,
+    #[serde(default)]
+    asks: BTreeMap<Spanned<String>, toml::Value>,
 }
 
 #[derive(Deserialize)]
@@ -241,6 +254,10 @@ fn parse(text: &str) -> Result<PolicyFile, PolicyError> {
     let entries: BTreeMap<Spanned<String>, toml::Value> = toml::from_str(text).map_err(invalid)?;
     let (mut table, mut unknown_kinds) = (toml::Table::new(), Vec::new());
     for (key, rule) in entries.into_iter().filter(|(key, _)| !TABLES.contains(&key.get_ref().as_str())) {
+        if rule.is_table() {
+            let (line, name) = (line_at(key.span().start), first_line(key.get_ref()));
+            return Err(PolicyError::Invalid(format!("line {line}: [{name}] is none of [{}]", TABLES.join("], ["))));
+        }
         // One at a time, because a value that was parsed has lost its place in the text.
         let (offset, one) = (key.span().start, toml::Table::from_iter([(key.into_inner(), rule)]));
         let LenientPolicy(rule) = one.clone().try_into().map_err(|error| invalid_at(offset, &error))?;
@@ -248,10 +265,25 @@ fn parse(text: &str) -> Result<PolicyFile, PolicyError> {
         table.extend(one);
     }
     let script_seconds_max = scripts.and_then(|table| table.max_timeout_seconds).unwrap_or(SCRIPT_SECONDS_ALLOWED);
-    // Anything but "allow" or a list of logs forbids an ask, so the asks and rules of later versions do no harm here.
-    let is_allowed =
-        |query: &QueryKind| queries.as_ref().and_then(|queries| queries.get(query.as_str())?.as_str()) == Some("allow");
-    let logs = queries.as_ref().and_then(|queries| queries.get(QueryKind::Logs.as_str())?.as_array());
+    let mut unknown_asks = Vec::new();
+    for (key, rule) in &queries {
+        let (name, line) = (first_line(key.get_ref()), line_at(key.span().start));
+        // A line that is appended to the file, or whose header is lost, lands here. To ignore it could allow what it forbids.
+        let is_elsewhere = ["default", "local-accounts", "max-timeout-seconds"].contains(&name.as_str());
+        if is_elsewhere || OrderKind::from_name(name.trim_start_matches(ROOT_THROUGH)).is_some() {
+            return Err(PolicyError::Invalid(format!("line {line}: {name} does not belong under [asks]")));
+        }
+        // Anything else forbids an ask, so the asks and rules of later versions do no harm.
+        let is_rule =
+            matches!(rule.as_str(), Some("allow" | "forbid")) || (name == QueryKind::Logs.as_str() && rule.is_array());
+        if !is_rule || !QueryKind::ALL.iter().any(|query| query.as_str() == name) {
+            unknown_asks.push(format!("the ask {name} or its rule in line {line}"));
+        }
+    }
+    let rule_of =
+        |query: QueryKind| queries.iter().find(|(key, _)| key.get_ref() == query.as_str()).map(|(_, rule)| rule);
+    let is_allowed = |query: &QueryKind| rule_of(*query).and_then(toml::Value::as_str) == Some("allow");
+    let logs = rule_of(QueryKind::Logs).and_then(toml::Value::as_array);
     let source = |name: &str| name.parse().or_else(|_| format!("{name}.service").parse()).ok();
     let logs = logs.into_iter().flatten().filter_map(|name| source(name.as_str()?)).collect();
     let queries = QueryKind::ALL.iter().copied().filter(is_allowed).collect();
@@ -262,6 +294,7 @@ fn parse(text: &str) -> Result<PolicyFile, PolicyError> {
         logs,
         script_seconds_max,
         unknown_kinds,
+        unknown_asks,
         local_accounts: ssh_keys.unwrap_or_default().local_accounts,
     })
 }
@@ -359,6 +392,32 @@ mod tests {
                 assert!(error.contains("line 3"), "{typo}: {error}");
             }
         }
+    }
+
+    #[test]
+    fn misplaced_line_or_lost_file_takes_no_key_away() {
+        let (scratch, admin) = (Scratch::new(), BTreeSet::from(["admin".parse().unwrap()]));
+        scratch.put("etc/ssh/lucia-authorized-keys/admin", "");
+        scratch.put("etc/passwd", "admin:x:1000:1000::/home/admin:/bin/sh\n");
+        scratch.put("etc/lucia/agent.toml", "");
+        assert_eq!(read(&scratch.root()).local_accounts, admin, "no file");
+        let write = |text: &str| {
+            scratch.put(PATH, text);
+            std::fs::set_permissions(scratch.root().join(PATH), Permissions::from_mode(0o644)).unwrap();
+            read(&scratch.root())
+        };
+        let line = format!("line {}", edit::default_text().lines().count() + 1);
+        for appended in ["local-accounts = [\"admin\"]", "exec = \"forbid\"", "default = \"forbid\"", "[ssh_keys]"] {
+            let policy = write(&(edit::default_text() + appended));
+            assert!(!policy.is_usable() && policy.local_accounts == admin, "{appended}");
+            assert!(policy.refused.unwrap().to_string().contains(&line), "{appended}");
+        }
+        let policy = write(&(edit::default_text() + "log = \"allow\""));
+        assert!(policy.is_usable() && policy.refused.unwrap().to_string().contains(&line));
+        assert_eq!(write("").local_accounts, admin, "an empty file");
+        edit::set_rule(&scratch.root(), OrderKind::Exec, Rule::Allow).unwrap();
+        let policy = read(&scratch.root());
+        assert!(policy.refused.is_none() && policy.local_accounts == admin, "after a repair");
     }
 
     #[test]

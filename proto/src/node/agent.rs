@@ -126,6 +126,9 @@ pub fn heartbeat_extensions(version: &str, rules: &OrderPolicy) -> Extensions {
     all.fold(Extensions::default(), |all, (name, text)| all.with(name, &text))
 }
 
+/// The member of a heartbeat's `extensions` that is present while the node's policy cannot be used.
+pub const INVALID_POLICY: &str = "policy.invalid";
+
 /// Adds the node's open jobs to a heartbeat's `extensions`.
 #[must_use]
 pub fn with_open_jobs(extensions: Extensions, jobs: impl IntoIterator<Item = OrderId>) -> Extensions {

@@ -38,6 +38,14 @@ fn run_exit(began: u64, exit: Option<u8>) -> RunExit {
     RunExit { boot_id: boot_id('a'), began, at: Some(SINCE_BOOT - 3), exit, what: "it said so".into(), times: 2 }
 }
 
+#[test]
+fn invalid_policy_is_not_healthy() {
+    let owners = OwnersStatus { policy_refused: Some("is invalid (line 3)".into()), ..OwnersStatus::default() };
+    let (status, boot) = (AgentStatus { owners: Some(owners), ..healthy_status() }, boot_id('a'));
+    let health = health_input(&status, Some(DAEMON), &boot).diagnose();
+    assert!(!health.healthy && health.message.contains("line 3"), "{health:?}");
+}
+
 /// The causes in order of precedence.
 const ORDER: [Cause; 20] = [
     Cause::Removed,

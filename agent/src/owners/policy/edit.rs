@@ -15,6 +15,7 @@ use thiserror::Error;
 use super::{MODE, NAME, PolicyError, PolicyError::UnknownKinds, PolicyFile};
 use crate::host::etc;
 use crate::host::root::Root;
+use crate::keys::passwd;
 
 /// The text that precedes the rules.
 const HEAD: &str = "\
@@ -63,13 +64,24 @@ pub fn default_text() -> String {
     })
 }
 
-fn built_in_text() -> String {
-    with_exemptions(&policy_text_allowing(LEGACY_KINDS.into_iter()), &super::built_in_rules())
+/// Returns the file's text or, if it is lost, one that changes nothing of what is in force without it.
+fn text_or_built_in(root: &Root, existing: Option<String>) -> String {
+    let text = match existing {
+        Some(text) if !text.trim().is_empty() => return text,
+        Some(_) => HEAD.to_owned(),
+        None => with_exemptions(&policy_text_allowing(LEGACY_KINDS.into_iter()), &super::built_in_rules()),
+    };
+    let with_keys = super::accounts_with_keys(root);
+    let local = passwd::read_local_accounts(root, &with_keys).unwrap_or_default().allowed;
+    let names = Vec::from_iter(with_keys.iter().map(AccountName::as_str).filter(|name| local.contains(*name)));
+    if names.is_empty() { text } else { format!("{text}\n[ssh-keys]\nlocal-accounts = {names:?}\n") }
 }
 
 /// Below a table's header the line would belong to that table.
 fn insert_above_tables(text: &str, line: &str) -> String {
-    let (rules, tables) = text.split_at(format!("\n{text}").find("\n[").unwrap_or(text.len()));
+    let (rules, tables) = text.split_at(
+        text.split_inclusive('\n').take_while(|line| !line.trim_start().starts_with('[')).map(str::len).sum(),
+    );
     format!("{rules}{line}\n{tables}")
 }
 
@@ -133,7 +145,7 @@ fn set_rule_line(
     expected_change: impl FnOnce(PolicyFile) -> PolicyFile,
 ) -> Result<(), EditError> {
     rewrite_policy_file(root, |existing| {
-        let text = existing.unwrap_or_else(built_in_text);
+        let text = text_or_built_in(root, existing);
         let before = super::parse(&text)?;
         match super::restrict_to_known_kinds(before.clone()).refused {
             // Rules for a newer agent's kinds are left unchanged.
@@ -143,7 +155,7 @@ fn set_rule_line(
         let expected = expected_change(before);
         let edited = with_exemptions(&upsert_rule_line(&text, key, rule, insert_line), &expected.rules);
         // Lines may have moved.
-        let without_lines = |file| PolicyFile { unknown_kinds: Vec::new(), ..file };
+        let without_lines = |file| PolicyFile { unknown_kinds: Vec::new(), unknown_asks: Vec::new(), ..file };
         if super::parse(&edited).ok().map(without_lines) != Some(without_lines(expected)) {
             return Err(Failure::new(format!("/etc/lucia/{NAME} has no plain line for {key}; edit it by hand")).into());
         }
@@ -191,7 +203,7 @@ fn set_table_line(
     change: impl FnOnce(&mut PolicyFile) -> String,
 ) -> Result<(), EditError> {
     rewrite_policy_file(root, |existing| {
-        let text = existing.unwrap_or_else(built_in_text);
+        let text = text_or_built_in(root, existing);
         let mut wanted = super::parse(&text)?;
         let before = wanted.clone();
         let new = format!("{key} = {}", change(&mut wanted));
@@ -228,7 +240,7 @@ fn rewrite_policy_file(
 fn upsert_rule_line(text: &str, kind_name: &str, rule: Rule, insert_line: impl FnOnce(&str, &str) -> String) -> String {
     let (mut found, new) = (false, format_rule_line(kind_name, rule));
     let edited = |old: &str| {
-        let value = old.split_once('=').filter(|(key, _)| key.trim().trim_matches('"') == kind_name);
+        let value = old.split_once('=').filter(|(key, _)| key.trim().trim_matches(['"', '\'']) == kind_name);
         let Some((_, value)) = value else { return format!("{old}\n") };
         found = true;
         value.split_once('#').map_or_else(|| format!("{new}\n"), |(_, comment)| format!("{new} #{comment}\n"))

@@ -131,7 +131,7 @@ impl SkipReason {
         }
         match agent.obstacle_for(OrderKind::UpdateAgent) {
             Some(Obstacle::Unsupported) => Some(Self::Unsupported),
-            Some(Obstacle::Forbidden) => Some(Self::Forbidden),
+            Some(Obstacle::Forbidden | Obstacle::InvalidPolicy) => Some(Self::Forbidden),
             Some(Obstacle::TwoOwners) | None => (is_higher && !update.downgrade).then_some(Self::HigherVersion),
         }
     }

@@ -216,7 +216,7 @@ async fn fetch_obstacle_warnings(client: &Client, register: &Register, orders: &
             obstacle.describe(kind)
         ))
     };
-    [Obstacle::Unsupported, Obstacle::Forbidden, Obstacle::TwoOwners].into_iter().filter_map(warning).collect()
+    Obstacle::ALL.into_iter().filter_map(warning).collect()
 }
 
 #[cfg(test)]

@@ -489,6 +489,7 @@ fn node_decisions_are_signed_orders() {
     let kinds = vec![AgentKind { kind: "rename".parse().unwrap(), supported: true, rule: Some(Rule::Allow) }];
     let (node_id, hostname) = (world.node.node_id.clone(), world.node.hostname.clone());
     let line = AgentLine {
+        has_invalid_policy: false,
         node_id,
         hostname,
         version: None,

@@ -56,6 +56,9 @@ pub struct AgentLine {
     /// Whether the node was removed, and has not yet withdrawn access.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_removed: bool,
+    /// Whether its policy file cannot be used, so that it refuses new orders.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_invalid_policy: bool,
 }
 
 /// The last update of a node's agent, as the node reports it.
@@ -147,6 +150,8 @@ pub enum Obstacle {
     Forbidden,
     /// The machine's policy requires two owners.
     TwoOwners,
+    /// The machine's policy cannot be used.
+    InvalidPolicy,
 }
 
 impl AgentLine {
@@ -169,6 +174,7 @@ impl AgentLine {
             last_update: AgentUpdate::from_heartbeat(heartbeat),
             kinds,
             is_removed: false,
+            has_invalid_policy: heartbeat.extensions.get(agent::INVALID_POLICY).is_some(),
         }
     }
 
@@ -178,6 +184,7 @@ impl AgentLine {
         let known = self.kinds.iter().find(|known| known.kind.as_str() == kind.as_str())?;
         match (known.supported, known.rule) {
             (false, _) => Some(Obstacle::Unsupported),
+            (true, _) if self.has_invalid_policy => Some(Obstacle::InvalidPolicy),
             (true, Some(Rule::Forbid)) => Some(Obstacle::Forbidden),
             (true, Some(Rule::TwoOwners)) => Some(Obstacle::TwoOwners),
             (true, Some(Rule::Allow) | None) => None,
@@ -208,11 +215,14 @@ impl AgentLine {
             let kinds: Vec<_> = blocked.map(OrderKind::as_str).collect();
             (!kinds.is_empty()).then(|| obstacle.describe_for_kinds(&kinds))
         };
-        [Obstacle::Unsupported, Obstacle::Forbidden, Obstacle::TwoOwners].into_iter().filter_map(line).collect()
+        Obstacle::ALL.into_iter().filter_map(line).collect()
     }
 }
 
 impl Obstacle {
+    /// Every obstacle.
+    pub const ALL: [Self; 4] = [Self::Unsupported, Self::InvalidPolicy, Self::Forbidden, Self::TwoOwners];
+
     /// Describes the obstacle and its fix.
     #[must_use]
     pub fn describe(self, kind: OrderKind) -> String {
@@ -229,6 +239,7 @@ impl Obstacle {
                      allow {arguments}"
                 )
             }
+            Self::InvalidPolicy => "the node's policy file is invalid, so it refuses new orders; to see the line, run on the node: lucia-node-agent policy show".to_owned(),
             Self::TwoOwners => format!("{list}: needs the signatures of two owners"),
         }
     }
