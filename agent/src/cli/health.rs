@@ -311,7 +311,7 @@ impl<'a> HealthInput<'a> {
             }
             Cause::Policy => {
                 let what = status.owners.as_ref().and_then(|owners| owners.policy_refused.clone());
-                (format!("The policy {}", what.unwrap_or_default()), hint("correct it, and check it with `lucia-node-agent policy show`"))
+                (format!("The policy needs attention: {}", what.unwrap_or_default()), hint("correct it, and check it with `lucia-node-agent policy show`"))
             }
             Cause::ClockSkew => {
                 (format!("Clock skew: {}", self.describe_clock_skew().unwrap_or_default()), hint(SET_CLOCK))

@@ -256,7 +256,7 @@ fn parse(text: &str) -> Result<PolicyFile, PolicyError> {
     for (key, rule) in entries.into_iter().filter(|(key, _)| !TABLES.contains(&key.get_ref().as_str())) {
         if rule.is_table() {
             let (line, name) = (line_at(key.span().start), first_line(key.get_ref()));
-            return Err(PolicyError::Invalid(format!("line {line}: [{name}] is none of [{}]", TABLES.join("], ["))));
+            return Err(PolicyError::Invalid(format!("line {line}: [{name}] is not one of [{}]", TABLES.join("], ["))));
         }
         // One at a time, because a value that was parsed has lost its place in the text.
         let (offset, one) = (key.span().start, toml::Table::from_iter([(key.into_inner(), rule)]));

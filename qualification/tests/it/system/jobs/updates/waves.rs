@@ -55,6 +55,14 @@ fn rollout_stops_after_the_wave_with_a_failure() {
 fn stopped_waves_of_a_stack_are_canceled_on_their_nodes() {
     after_the_readme("stack-cancel", Suite::Trixie, 3, |_, fleet| {
         let run = |line: &str| ok(ok(fleet.as_owner(line)).finish());
+        // Without Compose, the first wave fails.
+        for (name, server) in &fleet.servers {
+            lucia_qualification::docker::install(server).unwrap();
+            eventually(
+                &fleet.site,
+                &format!("luciactl --json nodes show {name} | grep '\"runtime\"' | grep -v NotInstalled"),
+            );
+        }
         sh(&fleet.laptop, "mkdir /srv/shop; echo 'services: {web: {image: localhost/app}}' >/srv/shop/compose.yaml");
         let shown = run("luciactl stack deploy /srv/shop --all --first 1 --then 1 --yes; test $? = 1");
         let (_, advice) = shown.rsplit_once("refuse it: ").unwrap();
