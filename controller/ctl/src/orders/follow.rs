@@ -61,6 +61,9 @@ problems! {
             ["see luciactl orders result {code}"];
         NoNodes(code: VerificationCode) = "not_found", NOT_FOUND, ["order {code} does not run on any node"], ["see luciactl orders"];
         RawNeedsOne = "", USAGE, ["--raw writes the output of a single node"], ["choose it with --node NODE"];
+        OutputCut(omitted: u64) = "output_cut", NOT_DONE,
+            ["the output is incomplete: the node has left out {} in its middle", pluralize(*omitted, "byte")],
+            ["have the script write to a file, or print less"];
         NoOutput(why: String) = "output_unavailable", NOT_DONE, ["cannot get the output: {why}"];
     }
 }
@@ -77,9 +80,13 @@ pub(crate) enum WaitMode {
 impl WaitMode {
     fn waits_for(self, node: &NodeProgress, offline_for: Duration) -> bool {
         let unreachable = match node.waiting {
-            Some(WaitReason::Offline | WaitReason::OldAgent | WaitReason::Frozen | WaitReason::Stopped) => {
-                node.stage == NodeStage::Waiting
-            }
+            Some(
+                WaitReason::Offline
+                | WaitReason::OldAgent
+                | WaitReason::Frozen
+                | WaitReason::Stopped
+                | WaitReason::Obstacle,
+            ) => node.stage == NodeStage::Waiting,
             Some(WaitReason::Unsigned | WaitReason::Wave) | None => false,
         };
         !node.stage.is_finished()
@@ -107,6 +114,8 @@ struct JobNodeReport {
     status: &'static str,
     /// Escaped as on a terminal.
     output: String,
+    /// Bytes that the node has left out of the output's middle.
+    omitted_bytes: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     output_error: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -425,12 +434,16 @@ impl<'a> JobFollower<'a> {
             progress: node.clone(),
             status,
             output: output.as_ref().map(|(output, _)| output.escaped_text()).unwrap_or_default(),
+            omitted_bytes: output.as_ref().map_or(0, |(output, _)| output.omitted_bytes),
             updates: output.as_ref().ok().and_then(|(_, updates)| updates.clone()),
             wave: self.wave_containing(node).map(|wave| wave.number),
             output_error: output.as_ref().err().cloned(),
         };
         if self.raw {
             write_stdout(&output.map_err(FollowError::NoOutput)?.0.unescaped_bytes())?;
+            if report.omitted_bytes > 0 {
+                return Err(FollowError::OutputCut(report.omitted_bytes).into());
+            }
         } else if !out.json {
             let tone = match verdict {
                 JobVerdict::Succeeded => Tone::Good,
@@ -452,6 +465,13 @@ impl<'a> JobFollower<'a> {
             }
             text.extend(report.output_error.iter().map(|why| format!("  Output not available: {why}\n")));
             write_stdout(text.as_bytes())?;
+        }
+        if report.omitted_bytes > 0 && (out.json || report.updates.is_none() || verdict != JobVerdict::Succeeded) {
+            print_note(&format!(
+                "{}: {} of the output were left out.",
+                node.display_name(),
+                pluralize(report.omitted_bytes, "byte")
+            ));
         }
         self.reports.insert(node.node_id.clone(), report);
         Ok(())

@@ -263,6 +263,15 @@ fn result_shows_partial_output_waits_and_escapes_unless_raw() {
     let _server = serve(&world, &site, vec![serve_progress(FIRST, &[&done, RUNNING]), hostile()]);
     let run = site.run(&["orders", "result", CODE, "--raw", "--node", world.node.hostname.as_str()]);
     assert_eq!((run.status.code(), run.stdout.as_slice()), (Some(0), HOSTILE));
+
+    for (option, status) in [("--raw", 2), ("--json", 0)] {
+        let long = serve_result(&world.node, &vec![b'x'; 600_000]);
+        let _server = serve(&world, &site, vec![serve_progress(FIRST, &[&done]), long]);
+        let run = site.run(&["orders", "result", CODE, option]);
+        assert_eq!(run.status.code(), Some(status));
+        assert!(String::from_utf8_lossy(&run.stderr).contains("left out"));
+        assert_eq!(String::from_utf8_lossy(&run.stdout).contains(r#""omittedBytes":5"#), option == "--json");
+    }
 }
 
 #[test]
