@@ -4,7 +4,9 @@ import { showNotice } from './notice.js';
 
 async function save(button) {
   const parts = [];
-  for (let { path } = button.dataset; path;) {
+  // What is in the fields counts, even if it was not applied yet.
+  const fields = [...new FormData(button.form)].filter(([, value]) => value.trim());
+  for (let path = `/export${location.pathname}${fields.length ? `?${new URLSearchParams(fields)}` : ''}`; path;) {
     const answer = await fetch(path).catch(() => null);
     if (answer?.redirected) return signInAgain();
     if (answer?.status === 429) {

@@ -80,6 +80,25 @@ export const ACTS = {
     await call('DELETE', `/api/host/orders/${dataset.code}`);
     location.assign('/orders');
   },
+  // The later waves end first, so that none starts while the stop waits for its signature.
+  'stop-rollout': async (button) => {
+    const job = button.closest('[data-jobs]').dataset;
+    const path = `/api/host/rollouts/${job.code}`;
+    const isWaiting = ({ waves }) => waves.some(({ wave }) => wave.state === 'waiting');
+    const rollout = await call('DELETE', path).catch(async (error) => {
+      const current = await call('GET', path);
+      if (isWaiting(current)) throw error;
+      return current;
+    });
+    const isOpen = ({ stage }) => ['running', 'queued', 'waiting'].includes(stage);
+    const running = rollout.waves.filter(({ wave, nodes }) => wave.state === 'started' && nodes.some(isOpen));
+    await refresh();
+    showNotice(running.length ? 'No further wave will start. Sign the stop to end the scripts that run.' : 'No further wave will start, and no script is running.');
+    for (const { order, nodes } of running) {
+      const code = await draft('exec-stop', nodes.filter(isOpen).map(({ nodeId }) => nodeId), JSON.stringify({ order }));
+      if (job.passkeys) await signHere({ dataset: { ...job, code } });
+    }
+  },
   'sign-here': signHere,
   draft: ({ dataset }) => draft(dataset.kind, [dataset.node], dataset.body),
 };

@@ -12,6 +12,7 @@ use std::time::Duration;
 use http::{HeaderMap, Request, StatusCode, header};
 use hyper::body::Bytes;
 use lucia_daemon::http::{Connection, HttpError, Stream};
+use lucia_people::api::acts::ActsView;
 use lucia_people::api::agents::AgentLine;
 use lucia_people::api::audit::{AuditView, NewerLine};
 use lucia_people::api::calls::PeopleCall;
@@ -338,6 +339,12 @@ impl Client {
         last: &dyn Display,
     ) -> Result<T, CallError> {
         self.send_with_rate_limit_retry(Call::new(call, path_id, &format!("?after={last}"))?).await?.parse_json()
+    }
+
+    /// Fetches one page of the acts that match these parameters.
+    pub(crate) async fn fetch_acts(&self, parameters: &[(&str, String)]) -> Result<ActsView, CallError> {
+        let query = form_urlencoded::Serializer::for_suffix("?".to_owned(), 1).extend_pairs(parameters).finish();
+        self.send_with_rate_limit_retry(Call::new(PeopleCall::Acts, &"", &query)?).await?.parse_json()
     }
 
     /// Fetches the audit log's entries after `last`, or the first of them that this version cannot read.

@@ -3,6 +3,7 @@
 use std::num::NonZeroU16;
 use std::time::Duration;
 
+use lucia_people::api::acts::ActsView;
 use lucia_people::api::audit::AuditVia;
 use lucia_people::api::host_api::{EVENTS_PER_ANSWER_MAX, EventLine, NodeLine};
 use lucia_people::api::join_tokens::sort_for_display;
@@ -15,7 +16,7 @@ use lucia_people::diagnosis::describe_removed_node;
 use lucia_people::text::name_order::natural_sort_key;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
-use lucia_proto::base::limits::{NODES_PER_ANSWER_MAX, ORDER_READERS_MAX};
+use lucia_proto::base::limits::{AUDIT_PER_ANSWER_MAX, NODES_PER_ANSWER_MAX, ORDER_READERS_MAX};
 use lucia_proto::base::names::Hostname;
 use lucia_proto::orders::{Body, OrderKind};
 use lucia_proto::owners::owner::{PageOrigin, Role};
@@ -26,19 +27,17 @@ use lucia_proto::pki::key::VerificationCode;
 use super::pages::Page;
 use super::route::RouteTarget;
 use crate::page::{
-    AUDIT_LIST, AccountPage, AddServerPage, AlertsPage, AuditPage, AuditSearch, CsvChunk, CurrentUser, DraftingContext,
+    AUDIT_LIST, AccountPage, AddServerPage, AlertsPage, AuditPage, CsvChunk, CurrentUser, DraftingContext,
     JobCandidate, JobFacts, JoinTokensPage, KeysPage, ListFilter, LogsPage, MachinePage, ORDER_LIST, OrderFacts,
-    OrderPage, OrderSearch, OrdersPage, OwnersPage, PageContext, RemovedPage, RestartPage, RunPage, ScriptHeadlines,
-    ScriptsPage, ServerFacts, ServerHistory, ServerPage, ServerQuery, ServerRecord, ServersPage, SignInPage,
-    StackOrderLine, StacksPage, UpdatesPage, render,
+    OrderPage, OrderSearch, OrdersPage, OwnersPage, PAGE_LINES, PageContext, RemovedPage, RestartPage, RunPage,
+    ScriptHeadlines, ScriptsPage, ServerFacts, ServerHistory, ServerPage, ServerQuery, ServerRecord, ServersPage,
+    SignInPage, StackOrderLine, StacksPage, UpdatesPage, acts_to_csv_chunk, render,
 };
-use crate::parts::{Parts, Requester, SessionUser};
+use crate::parts::{ActRange, Parts, Requester, SessionUser};
 use crate::refusal::{Refusal, error_chain};
 
 /// How many events a server's document shows.
 const NODE_EVENTS_MAX: usize = 20;
-/// Audit entries that one request searches. The reader continues from there.
-const SEARCHED_MAX: u64 = 100_000;
 
 /// A request for a document.
 pub(super) struct PageRequest {
@@ -91,10 +90,12 @@ impl PageRequest {
         })
     }
 
-    /// Empty for a viewer.
+    fn may_read_scripts(&self) -> bool {
+        self.session.as_ref().is_some_and(|session| session.role >= Role::Owner)
+    }
+
     fn script_headlines(&self, parts: &Parts) -> ScriptHeadlines {
-        let is_owner = self.session.as_ref().is_some_and(|session| session.role >= Role::Owner);
-        if is_owner { parts.orders.script_headlines() } else { ScriptHeadlines::new() }
+        if self.may_read_scripts() { parts.orders.script_headlines() } else { ScriptHeadlines::new() }
     }
 
     fn path_node_id(&self) -> Result<&NodeId, Refusal> {
@@ -107,19 +108,12 @@ impl PageRequest {
         value.and_then(|value| value.parse().ok()).map(Some).ok_or_else(not_found)
     }
 
-    fn with_audit_search<T>(
-        &self,
-        parts: &Parts,
-        render: impl FnOnce(&AuditSearch<'_>, Option<u64>) -> Result<T, Refusal>,
-    ) -> Result<T, Refusal> {
-        let list_filter =
-            ListFilter::parse(&AUDIT_LIST, self.target.query.as_deref()).ok_or_else(invalid_filter_refusal)?;
-        let before = list_filter.cursor().map_or(Ok(u64::MAX), str::parse).map_err(|_| invalid_filter_refusal())?;
-        let names = parts.fleet.hostnames_including_removed();
-        let part = AuditSearch::new(&list_filter, &names, parts.orders.kinds_by_order());
-        let mut part = if self.page == Page::AuditExport { part.with_export_limits() } else { part };
-        let older = parts.audit.scan_backward(before, SEARCHED_MAX, |entry| part.collect_unless_full(entry))?;
-        render(&part, older)
+    fn search_acts(&self, parts: &Parts, limit: usize) -> Result<(ListFilter, ActsView), Refusal> {
+        let filter = ListFilter::parse(&AUDIT_LIST, self.target.query.as_deref()).ok_or_else(invalid_filter_refusal)?;
+        let before = filter.cursor().map_or(Ok(u64::MAX), str::parse).map_err(|_| invalid_filter_refusal())?;
+        let range = ActRange { before, changed_after: 0, limit };
+        let found = parts.search_acts(&filter.criteria, range, self.may_read_scripts())?;
+        Ok((filter, found))
     }
 
     fn with_order_search<T>(
@@ -135,7 +129,16 @@ impl PageRequest {
             parts.people.verified_roster(),
         );
         let roster = roster.as_deref().map(VerifiedRoster::roster);
+        let saved = parts.scripts.all().scripts;
+        let with_name = |(id, text): (_, String)| {
+            let sha256 = lucia_proto::base::digest::Digest::of(text.as_bytes());
+            let name = saved.iter().find(|script| script.sha256 == sha256).map(|script| script.name.to_string());
+            (id, [name.unwrap_or_default(), text])
+        };
+        let is_searched = list_filter.criteria.words.is_some() || self.page == Page::OrdersExport;
+        let texts = (is_searched && self.may_read_scripts()).then(|| parts.orders.script_texts());
         render(&OrderSearch {
+            scripts: &texts.into_iter().flatten().map(with_name).collect(),
             wanted: &list_filter,
             orders: &orders,
             names: &names,
@@ -148,7 +151,7 @@ impl PageRequest {
     /// One part of the export of Audit or Orders.
     pub(super) fn export_csv_chunk(&self, parts: &Parts) -> Result<CsvChunk, Refusal> {
         if self.page == Page::AuditExport {
-            self.with_audit_search(parts, |part, older| Ok(part.to_csv_chunk(older)))
+            self.search_acts(parts, AUDIT_PER_ANSWER_MAX).map(|(filter, found)| acts_to_csv_chunk(&filter, &found))
         } else {
             self.with_order_search(parts, |search| search.to_csv_chunk())
         }
@@ -304,9 +307,10 @@ impl PageRequest {
                     self.login_address.as_ref(),
                 ))
             }
-            Page::Audit => self.with_audit_search(parts, |part, older| {
-                render(&AuditPage::new(frame("Audit"), part, older, parts.audit.line_and_byte_counts().lines))
-            }),
+            Page::Audit => {
+                let (filter, found) = self.search_acts(parts, PAGE_LINES)?;
+                render(&AuditPage::new(frame("Audit"), &filter, &found))
+            }
             Page::AddServer => {
                 render(&AddServerPage::new(frame("Add server"), &parts.onboarding_view(), &parts.fleet.newest_nodes()))
             }

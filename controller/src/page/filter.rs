@@ -3,22 +3,23 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use lucia_people::api::order_state::DraftState;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::Hostname;
-use lucia_proto::base::text::escape;
+use lucia_proto::base::text::escape_bytes;
 use lucia_proto::base::time::UnixTime;
+
+use crate::parts::Criteria;
 
 /// The names of nodes, including removed ones.
 pub(crate) type NodeNames = BTreeMap<NodeId, Hostname>;
 
 /// Lines on one page.
-pub(super) const PAGE_LINES: usize = 50;
+pub(crate) const PAGE_LINES: usize = 50;
 /// The form's fields, by their names in the query.
 const FIELDS: [&str; 6] = ["q", "by", "node", "state", "since", "until"];
 /// Bytes of one field: 100 characters, which is the form's limit.
 const VALUE_MAX: usize = 400;
-/// A shorter prefix of an id could be a name, such as `db`.
-const ID_PREFIX_MIN: usize = 8;
 const DAY_LENGTH: usize = "2026-11-30".len();
 
 /// One of the two lists.
@@ -27,8 +28,6 @@ pub(crate) struct ListKind {
     pub(super) path: &'static str,
     /// The query parameter that says where a page starts.
     pub(super) cursor: &'static str,
-    /// The choices for `state`: value and label.
-    pub(super) states: fn() -> Vec<(&'static str, &'static str)>,
 }
 
 /// A checked query.
@@ -38,8 +37,7 @@ pub(crate) struct ListFilter {
     /// The fields that are not empty.
     fields: BTreeMap<&'static str, String>,
     cursor: Option<String>,
-    since: Option<UnixTime>,
-    until: Option<UnixTime>,
+    pub(crate) criteria: Criteria,
 }
 
 pub(super) struct SelectOption {
@@ -63,11 +61,23 @@ impl ListFilter {
         }
         let cursor = fields.remove(kind.cursor);
         fields.retain(|_, value| !value.is_empty());
-        let day = |name: &str| fields.get(name).map_or(Some(None), |day| parse_start_of_day(day).map(Some));
-        let (since, until) = (day("since")?, day("until")?);
-        let until = until.map(|day| day.plus(Duration::from_secs(86_399)));
-        let is_known = fields.get("state").is_none_or(|state| (kind.states)().iter().any(|(known, _)| known == state));
-        is_known.then_some(Self { kind, fields, cursor, since, until })
+        let time = |name: &str, seconds| {
+            let parse = |text: &str| {
+                text.parse().ok().or_else(|| Some(parse_start_of_day(text)?.plus(Duration::from_secs(seconds))))
+            };
+            fields.get(name).map_or(Some(None), |text| parse(text).map(Some))
+        };
+        let state =
+            |text: &String| DraftState::NAMES.iter().find(|(name, _)| name == text).map(|(_, state)| Some(*state));
+        let criteria = Criteria {
+            words: fields.get("q").cloned(),
+            by: fields.get("by").cloned(),
+            node: fields.get("node").cloned(),
+            state: fields.get("state").map_or(Some(None), state)?,
+            since: time("since", 0)?,
+            until: time("until", 86_399)?,
+        };
+        Some(Self { kind, fields, cursor, criteria })
     }
 
     pub(crate) fn cursor(&self) -> Option<&str> {
@@ -92,8 +102,12 @@ impl ListFilter {
     }
 
     pub(super) fn state_options(&self) -> Vec<SelectOption> {
-        let option = |(value, label)| SelectOption { value, label, is_selected: value == self.field_value("state") };
-        (self.kind.states)().into_iter().map(option).collect()
+        let option = |(value, state): (_, DraftState)| SelectOption {
+            value,
+            label: state.label(),
+            is_selected: self.criteria.state == Some(state),
+        };
+        DraftState::NAMES.into_iter().map(option).collect()
     }
 
     /// The link to the page with the same filter that starts at `cursor`.
@@ -106,41 +120,6 @@ impl ListFilter {
 
     pub(super) fn export_link(&self, cursor: Option<&str>) -> String {
         format!("/export{}", self.page_link(cursor))
-    }
-
-    fn field_is_unset_or(&self, name: &str, predicate: impl FnOnce(&str) -> bool) -> bool {
-        self.fields.get(name).is_none_or(|value| predicate(value))
-    }
-
-    pub(super) fn matches_time(&self, at: UnixTime) -> bool {
-        self.since.is_none_or(|since| at >= since) && self.until.is_none_or(|until| at <= until)
-    }
-
-    pub(super) fn matches_state(&self, state: &str) -> bool {
-        self.field_is_unset_or("state", |wanted| wanted == state)
-    }
-
-    /// A whole word must match, so that `operator` finds `operator (uid 0)` and `al` does not find `alice`.
-    pub(super) fn matches_actor(&self, actor: impl FnOnce() -> String) -> bool {
-        self.field_is_unset_or("by", |wanted| {
-            let actor = actor();
-            actor.eq_ignore_ascii_case(wanted) || actor.split(' ').any(|word| word.eq_ignore_ascii_case(wanted))
-        })
-    }
-
-    pub(super) fn matches_any_node(&self, nodes: &[NodeId], names: &NodeNames) -> bool {
-        self.field_is_unset_or("node", |wanted| {
-            let is_named = |id| names.get(id).is_some_and(|name| name.as_str().eq_ignore_ascii_case(wanted));
-            nodes.iter().any(|id| is_named(id) || (wanted.len() >= ID_PREFIX_MIN && id.as_str().starts_with(wanted)))
-        })
-    }
-
-    /// Every word of the search must occur in one of the cells.
-    pub(super) fn matches_search_text(&self, cells: impl FnOnce() -> Vec<String>) -> bool {
-        self.field_is_unset_or("q", |wanted| {
-            let text = cells().join(" ").to_lowercase();
-            wanted.to_lowercase().split_whitespace().all(|word| text.contains(word))
-        })
     }
 
     /// A part of the export. Only the first has the header, so the parts can be joined.
@@ -179,14 +158,14 @@ pub(crate) struct CsvChunk {
 }
 
 /// Quotes a cell as in RFC 4180. An apostrophe stops a spreadsheet from running the cell as a formula.
-/// In many locales a spreadsheet also starts a new cell after a semicolon.
+/// In many locales a spreadsheet also starts a new cell after a semicolon, and then ignores the quotes around a line break or a tab.
 fn escape_csv_cell(text: &str) -> String {
     let guarded = |part: &str| {
         let is_formula =
             part.trim_start_matches(|c: char| c == '"' || c.is_whitespace()).starts_with(['=', '+', '-', '@']);
-        format!("{}{}", if is_formula { "'" } else { "" }, escape(part).replace('"', "\"\""))
+        format!("{}{}", if is_formula { "'" } else { "" }, escape_bytes(part.as_bytes()).replace('"', "\"\""))
     };
-    format!("\"{}\"", text.split(';').map(guarded).collect::<Vec<_>>().join(";"))
+    format!("\"{}\"", text.split_inclusive([';', '\n', '\t']).map(guarded).collect::<String>())
 }
 
 pub(super) fn node_name_or_id(id: &NodeId, names: &NodeNames) -> String {

@@ -156,7 +156,8 @@ impl JobFacts {
 
     /// The ids of the nodes on which it has not ended, with spaces between.
     pub(super) fn unfinished_node_ids(&self) -> String {
-        unfinished_node_ids(&self.progress)
+        let open = self.progress.nodes.iter().filter(|node| !node.stage.is_finished());
+        open.map(|node| node.node_id.as_str()).collect::<Vec<_>>().join(" ")
     }
 
     /// The order that has reached this node or is on its way: in a rollout, that of its wave, once that has started.
@@ -166,11 +167,15 @@ impl JobFacts {
         own.has_wave_state(WaveState::Started).then_some(own.order)
     }
 
-    /// The order of the wave that is running, and its open nodes as for [`Self::unfinished_node_ids`].
-    pub(super) fn running_wave(&self) -> Option<(OrderId, String)> {
-        let mut waves = self.rollout.as_ref()?.waves.iter();
-        let wave = waves.find(|wave| wave.has_wave_state(WaveState::Started) && !wave.state.is_finished())?;
-        Some((wave.order, unfinished_node_ids(wave)))
+    /// Whether a wave of its rollout is running.
+    pub(super) fn has_running_wave(&self) -> bool {
+        let mut waves = self.rollout.iter().flat_map(|rollout| &rollout.waves);
+        waves.any(|wave| wave.has_wave_state(WaveState::Started) && !wave.state.is_finished())
+    }
+
+    /// The codes of the later orders that repeat it where it has not succeeded.
+    pub(super) fn retries(&self) -> BTreeSet<&str> {
+        self.progress.nodes.iter().filter_map(|node| Some(node.retry.as_ref()?.code.as_str())).collect()
     }
 
     /// Failed nodes come first, and nodes with equal output are next to each other.
@@ -209,11 +214,6 @@ impl JobFacts {
             open_order: if node.stage.is_finished() { None } else { self.started_order(&node.node_id) },
         }
     }
-}
-
-fn unfinished_node_ids(order: &ProgressView) -> String {
-    let open = order.nodes.iter().filter(|node| !node.stage.is_finished());
-    open.map(|node| node.node_id.as_str()).collect::<Vec<_>>().join(" ")
 }
 
 pub(super) struct JobNodeRow<'a> {

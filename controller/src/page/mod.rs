@@ -37,8 +37,8 @@ use crate::refusal::Refusal;
 
 pub(crate) use alerts::AlertsPage;
 pub(crate) use assets::{Asset, gzip};
-pub(crate) use audit::{AUDIT_LIST, AuditPage, AuditSearch};
-pub(crate) use filter::{CsvChunk, ListFilter};
+pub(crate) use audit::{AUDIT_LIST, AuditPage, acts_to_csv_chunk};
+pub(crate) use filter::{CsvChunk, ListFilter, PAGE_LINES};
 pub(crate) use jobs::{JobCandidate, JobFacts, RestartPage, RunPage, ScriptsPage};
 pub(crate) use join_tokens::JoinTokensPage;
 pub(crate) use keys::KeysPage;

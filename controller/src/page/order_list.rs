@@ -9,7 +9,7 @@ use lucia_people::text::display::actor_display_name;
 use lucia_people::text::name_order::natural_sort_key;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::text::escape;
-use lucia_proto::orders::OrderKind;
+use lucia_proto::orders::{OrderId, OrderKind};
 use lucia_proto::owners::owner::OwnerId;
 use lucia_proto::owners::roster::Roster;
 use lucia_proto::pki::key::VerificationCode;
@@ -18,27 +18,10 @@ use super::filter::{CsvChunk, ListFilter, ListKind, NodeNames, PAGE_LINES, abbre
 use super::orders::{ScriptHeadlines, order_title};
 use super::{PageContext, Tone};
 
-pub(crate) static ORDER_LIST: ListKind = ListKind {
-    path: "/orders",
-    cursor: "after",
-    states: || STATES.iter().map(|(value, state)| (*value, state.label())).collect(),
-};
+pub(crate) static ORDER_LIST: ListKind = ListKind { path: "/orders", cursor: "after" };
 
-const STATES: [(&str, DraftState); 12] = [
-    ("drafted", DraftState::Drafted),
-    ("signed", DraftState::Signed),
-    ("queued", DraftState::Queued),
-    ("running", DraftState::Running),
-    ("done", DraftState::Done),
-    ("failed", DraftState::Failed),
-    ("lost", DraftState::Lost),
-    ("refused", DraftState::Refused),
-    ("expired", DraftState::Expired),
-    ("replaced", DraftState::Replaced),
-    ("stopped", DraftState::Stopped),
-    ("nobody-left", DraftState::NobodyLeft),
-];
-const CSV_HEADER: &str = "order,drafted,kind,description,subject,state,drafted_by,signed_by,nodes,wave,result";
+const CSV_HEADER: &str =
+    "order,drafted,kind,description,subject,state,drafted_by,signed_by,nodes,wave,result,script_name,script";
 
 /// An order and the nodes it names.
 type ListedOrder = (DraftLine, Vec<NodeId>);
@@ -47,14 +30,9 @@ pub(super) fn rollout_or_own_code(line: &DraftLine) -> &VerificationCode {
     line.wave.as_ref().map_or(&line.code, |wave| &wave.rollout)
 }
 
-/// The wave with the lowest rank represents its rollout: the first open one, else a failed one, else the last.
-pub(super) fn wave_display_rank(line: &DraftLine) -> (u8, u32) {
-    let number = line.wave.as_ref().map_or(1, |wave| wave.number);
-    if line.state.is_finished() {
-        (1 + u8::from(Tone::for_draft_state(&line.state) != Tone::Bad), u32::MAX - number)
-    } else {
-        (0, number)
-    }
+/// The wave with the lowest rank represents its rollout.
+pub(super) fn wave_display_rank(line: &DraftLine) -> (Option<usize>, u32) {
+    line.state.rank_as_wave(line.wave.as_ref().map_or(1, |wave| wave.number))
 }
 
 /// Every order that the controller has, and the filter.
@@ -65,6 +43,8 @@ pub(crate) struct OrderSearch<'a> {
     pub(crate) names: &'a NodeNames,
     pub(crate) roster: Option<&'a Roster>,
     pub(crate) headlines: &'a ScriptHeadlines,
+    /// The saved name and the text of each script that the reader may see.
+    pub(crate) scripts: &'a BTreeMap<OrderId, [String; 2]>,
 }
 
 impl<'a> OrderSearch<'a> {
@@ -81,7 +61,12 @@ impl<'a> OrderSearch<'a> {
             keys.find(|key| *key == after)?;
         }
         let lines = keys.filter_map(|key| waves.remove(key));
-        let mut lines = lines.filter(|orders| orders.iter().any(|order| self.matches_filter(order)));
+        // A rollout matches by the state that its line shows.
+        let mut lines = lines.filter(|orders| {
+            let shown = orders.iter().map(|(line, _)| line).min_by_key(|line| wave_display_rank(line));
+            self.wanted.criteria.matches_state(shown.map(|line| line.state))
+                && orders.iter().any(|order| self.matches_filter(order))
+        });
         let mut page: Vec<_> = lines.by_ref().take(PAGE_LINES).collect();
         for orders in &mut page {
             orders.sort_by_key(|(line, _)| line.wave.as_ref().map(|wave| wave.number));
@@ -91,16 +76,14 @@ impl<'a> OrderSearch<'a> {
         Some((page, older))
     }
 
+    /// Whether it matches, apart from its state.
     fn matches_filter(&self, order: &ListedOrder) -> bool {
-        let ((line, nodes), wanted) = (order, self.wanted);
+        let ((line, nodes), wanted) = (order, &self.wanted.criteria);
+        let signers = line.signers.iter().map(|id| self.signer_name(id));
         wanted.matches_time(line.at)
-            && STATES.iter().any(|(value, state)| *state == line.state && wanted.matches_state(value))
-            && wanted.matches_any_node(nodes, self.names)
-            && (wanted.matches_actor(|| actor_display_name(line.drafted_by.as_str()))
-                || line.signers.iter().any(|id| wanted.matches_actor(|| self.signer_name(id))))
-            && wanted.matches_search_text(|| {
-                self.csv_cells(order).into_iter().chain(self.headlines.get(&line.order_id).cloned()).collect::<Vec<_>>()
-            })
+            && wanted.matches_any_node(nodes.iter().map(|id| (id, self.names.get(id))))
+            && wanted.matches_any_actor(signers.chain([actor_display_name(line.drafted_by.as_str())]))
+            && wanted.matches_words(|| self.csv_cells(order))
     }
 
     /// Returns `None` if the cursor names no order.
@@ -113,6 +96,7 @@ impl<'a> OrderSearch<'a> {
     /// What is exported and searched, in the order of [`CSV_HEADER`].
     fn csv_cells(&self, order: &ListedOrder) -> Vec<String> {
         let line = &order.0;
+        let [script_name, script] = self.scripts.get(&line.order_id).cloned().unwrap_or_default();
         vec![
             line.code.to_string(),
             line.at.to_string(),
@@ -125,6 +109,8 @@ impl<'a> OrderSearch<'a> {
             self.sorted_node_names(&[order]).join(" "),
             line.wave.as_ref().map(|wave| format!("{} of {}", wave.number, wave.of)).unwrap_or_default(),
             self.describe_stages(line).unwrap_or_default(),
+            script_name,
+            script,
         ]
     }
 

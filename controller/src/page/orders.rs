@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use askama::Template;
 use lucia_people::api::jobs::is_body_owner_only;
 use lucia_people::api::order_state::{DraftState, NodeStage};
+use lucia_people::api::owner_api::STATE_DRAFT_LIFETIME;
 use lucia_people::api::owner_api::{DraftLine, RemovedNode};
 use lucia_people::api::stacks::NodeStacks;
 use lucia_people::api::waves::{RolloutRetry, WaveState};
@@ -121,6 +122,8 @@ struct OutcomeRow {
     stage: NodeStage,
     /// Why it was not carried out, or not yet.
     refused: Option<OrderCode>,
+    /// Why the state does not hold on a node that has accepted it.
+    reason: Option<String>,
 }
 
 /// A node that was removed before it carried out the order.
@@ -168,10 +171,17 @@ impl<'a> OrderPage<'a> {
             node: outcome.node_id.clone(),
             name: hostname(&outcome.node_id),
             at: outcome.at,
+            reason: line
+                .stages
+                .iter()
+                .find(|one| reporter == Actor::Node && one.node_id == outcome.node_id)
+                .and_then(|one| Some(escape(one.reason.as_ref()?.as_str()))),
             stage: line.stage_after(reporter, outcome),
             refused: outcome.refused.filter(|code| !code.is_duplicate_delivery()),
         };
-        let left = read.head().not_after().map(|last| format_time_left(now, last));
+        let is_unsigned_state = line.kind.is_state() && line.signers.is_empty();
+        let last = read.head().not_after().or_else(|| is_unsigned_state.then(|| line.at.plus(STATE_DRAFT_LIFETIME)));
+        let left = last.map(|last| format_time_left(now, last));
         let allows_removal = |roster: &Roster| roster.page_kinds.contains(&OrderKind::RemoveIdentity);
         let page = roster.filter(|roster| {
             roster.page_kinds.contains(&line.kind) && (allows_removal(roster) || !read.body().ends_an_identity())
@@ -218,6 +228,11 @@ impl<'a> OrderPage<'a> {
     /// If so, its own state must not pass for that of the rollout.
     fn is_one_of_several_waves(&self) -> bool {
         self.order.wave.as_ref().is_some_and(|wave| wave.of > 1)
+    }
+
+    /// The state of its whole rollout, once that is signed.
+    fn rollout_state(&self) -> Option<DraftState> {
+        self.job.as_ref()?.rollout.as_ref()?.state().filter(|_| !self.waits)
     }
 
     /// The link to the job's form for the nodes that its rollout left out, and their number in words.

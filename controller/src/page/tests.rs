@@ -1,6 +1,6 @@
 //! Rendered documents: no text from a node becomes markup, nothing is inline, and everything is small.
 
-use lucia_people::api::audit::{AuditActor, AuditEntry, AuditVia};
+use lucia_people::api::audit::{AuditActor, AuditVia};
 use lucia_people::api::host_api::{EventLine, MachineView, NodeLine, NodeView, OnboardingView, RenameStep, WorkerView};
 use lucia_people::api::order_state::DraftState;
 use lucia_people::api::owner_api::DraftLine;
@@ -8,9 +8,8 @@ use lucia_people::api::sign_in::{PasskeyView, SessionView};
 use lucia_people::diagnosis::{Diagnosis, Finding};
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::json;
-use lucia_proto::files::audit_chain::AuditChain;
 use lucia_proto::node::liveness::Liveness;
-use lucia_proto::orders::{Body, GrantKey, OrderCode, OrderKind, SshKeyOrder};
+use lucia_proto::orders::{Body, GrantKey, OrderKind, SshKeyOrder};
 use lucia_proto::owners::roster::Roster;
 use lucia_proto::test_support::OrderWorld;
 
@@ -286,19 +285,6 @@ fn passkey() -> PasskeyView {
     from_json(&format!(r#"{{"code":"0123-4567-89ab","label":{text},"addedAt":"{}"}}"#, time(NOW)))
 }
 
-fn audit_entry() -> AuditEntry {
-    let node = Some(OrderWorld::new(time(NOW)).node.node_id);
-    let note = AuditEntry { node, ..AuditEntry::new(time(NOW), AuditActor::Operator(0), AuditAction::WindowOpened) };
-    let line = lucia_people::api::audit::append_entry(&mut AuditChain::default(), note).unwrap();
-    lucia_people::api::audit::verify_next_line(&mut AuditChain::default(), line.as_bytes()).unwrap()
-}
-
-/// A refusal to an operator with a session of the page, and two more in the same minute.
-fn refused_in_a_session() -> AuditEntry {
-    let (via, refused) = (Some(AuditVia::Session), Some(Code::ActorRequired));
-    AuditEntry { via, refused, more: Some(2), ..audit_entry() }
-}
-
 fn escaped(text: &str) -> String {
     text.replace('&', "&#38;").replace('<', "&#60;").replace('>', "&#62;").replace('"', "&#34;").replace('\'', "&#39;")
 }
@@ -320,7 +306,7 @@ fn documents() -> Vec<(&'static str, String)> {
         ("order", render_order(DraftState::Drafted, &roster())),
         ("keys", text(render(&KeysPage::new(frame("/keys"), &[node_states(true)])))),
         ("owners", text(render(&OwnersPage::new(frame("/owners"), Some(&roster()), &[applicant()], None)))),
-        ("audit", lists::audit(&[audit_entry()])),
+        ("audit", lists::audit(&[lists::plain_act()])),
         ("add-server", text(render(&AddServerPage::new(frame("/add-server"), &onboarding(vec![]), &[node_line()])))),
         ("join-tokens", join_tokens::render_page(frame("/join-tokens"), Some(&join_tokens::tokens()))),
         ("sign-in", text(render(&SignInPage::new(PageContext::new("Sign in", "", None, time(NOW)), "c.test")))),

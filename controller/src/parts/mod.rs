@@ -7,9 +7,11 @@
 //! is allowed. Anything that spans parts is composed from their return values, with no lock held (`view`,
 //! `readings`).
 
+mod acts;
 mod alerts;
 mod audit;
 mod challenges;
+mod criteria;
 mod enrollment;
 mod failover;
 mod fleet;
@@ -62,9 +64,11 @@ use orders::PartsBelowOrders;
 
 pub use crate::refusal::Refusal;
 pub use crate::store::OpenError;
+pub(crate) use acts::ActRange;
 pub use alerts::Alerts;
 pub use audit::{Audit, AuditLogSize, AuditedChange, Requester};
 pub use challenges::Challenges;
+pub(crate) use criteria::Criteria;
 pub use enrollment::{CertificateStatus, Enrollment};
 pub use failover::Failover;
 pub use fleet::{
@@ -282,6 +286,16 @@ impl Parts {
             Some(report) => self.orders.add_orders_to_reply(reply, id, &report, &caller, at),
             None => reply,
         })
+    }
+
+    /// Returns the acts that match, newest first. Only `with_scripts` are their scripts searched and shown.
+    pub(crate) fn search_acts(
+        &self,
+        wanted: &Criteria,
+        range: ActRange,
+        with_scripts: bool,
+    ) -> Result<lucia_people::api::acts::ActsView, Refusal> {
+        acts::search((&self.audit, &self.fleet, &self.orders), wanted, range, with_scripts)
     }
 
     /// Holds a first certificate back until the register lists its node, or following that would drop the node again.

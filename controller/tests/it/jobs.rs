@@ -194,7 +194,10 @@ fn scripts_and_output_are_hidden_from_viewers_and_tokens() {
         shown_with_logs.extend(shows(call(&site, &with_logs, "GET", &path, "")).then_some(*row));
     }
     assert_eq!(shown_with_logs, shown);
-    assert_eq!(shown, [PeopleCall::Draft, PeopleCall::JobResults, PeopleCall::JobResult, PeopleCall::Script]);
+    assert_eq!(
+        shown,
+        [PeopleCall::Draft, PeopleCall::JobResults, PeopleCall::JobResult, PeopleCall::Script, PeopleCall::Acts]
+    );
     let restart = PeopleCall::Draft.path_for(&sign(&site, &world, OrderKind::Restart).verification_code());
     assert_eq!(call(&site, &world.victor, "GET", &restart, "").status, 200);
 }

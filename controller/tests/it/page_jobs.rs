@@ -136,6 +136,15 @@ fn only_owners_see_and_find_a_script_by_name() {
         assert!(!page(&viewer, &path).contains("hunter2"), "{path}");
     }
     assert!(!page(&viewer, "/orders?q=hunter").contains(code.as_str()));
+    for path in [
+        "/orders?q=REBOOT",
+        "/audit?q=REBOOT",
+        "/export/orders",
+        "/export/audit?q=reboot",
+        "/api/host/audit/acts?q=reboot",
+    ] {
+        assert!(page(&owner, path).contains("hunter2") && !page(&viewer, path).contains("hunter2"), "{path}");
+    }
     let server = format!("/servers/{}", nodes[0]);
     assert!(page(&owner, &server).contains("hunter2") && !page(&viewer, &server).contains("hunter2"));
 }
@@ -325,16 +334,28 @@ mod system {
             browser.is_true("document.querySelectorAll('li [data-act=stop]').length === 1")
         });
         take_screenshots(&browser, "script-waves");
-        browser.click("[data-act=stop]");
+        browser.click("[data-act=stop-rollout]");
         assert_eq!(latest_draft(&site, &world, &browser).1.draft.body, json!({"order": waves[1]}).to_string());
-        end(&nodes[1], waves[1], 1);
+        // The wave succeeds before anyone has signed the stop.
+        end(&nodes[1], waves[1], 0);
 
-        browser.go(&format!("/orders/{}", waves[0].verification_code()));
-        browser.wait_for_element("[data-key=retry] a");
+        let first_page = format!("/orders/{}", waves[0].verification_code());
+        browser.go(&first_page);
+        browser.wait_for_text("2 done, 1 skipped");
+        assert!(browser.is_true("document.querySelector('[data-rollout-state]').textContent === 'stopped'"));
         browser.click("[data-key=retry] a");
-        browser.wait_for_text("2 selected");
-        let (again, same) = submit_waves();
-        assert_eq!((again.len(), same), (2, body));
+        browser.wait_for_text("1 selected");
+        let (code, again) = submit(&site, &world, &browser);
+        assert_eq!(again.draft.body, body);
+        sign(&site, &world, &code, &again);
+        browser.go(&first_page);
+        browser.wait_for_element(&format!("[data-key=retries] a[href='/orders/{code}']"));
+        assert!(!browser.is_true("document.querySelector('[data-key=retry]')"));
+        take_screenshots(&browser, "retried");
+        browser.go(&format!("/audit?by=alice&node={}&q=uptime", nodes[2].node.hostname));
+        let results = "return [...document.querySelectorAll('#entries .tag')].map((tag) => tag.textContent)";
+        assert_eq!(browser.run(results), json!(["signed", "stopped"]));
+        take_screenshots(&browser, "acts");
 
         let form =
             json!({"kind": "restart-service", "nodes": [nodes[0].id()], "body": r#"{"service":"nginx.service"}"#});

@@ -1,5 +1,6 @@
 //! The calls that people make, and what they send and get. Start with the table in [`calls`].
 
+pub mod acts;
 pub mod agents;
 pub mod alerts;
 pub mod announcements;

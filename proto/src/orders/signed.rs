@@ -230,6 +230,12 @@ impl OrderSignature {
     pub const fn from_passkey(owner: OwnerId, key: Fingerprint, assertion: Assertion) -> Self {
         Self { owner, key, form: SignatureForm::Passkey(assertion) }
     }
+
+    /// Returns whether a passkey made it.
+    #[must_use]
+    pub const fn is_by_passkey(&self) -> bool {
+        matches!(self.form, SignatureForm::Passkey(_))
+    }
 }
 
 /// An unverified order with its signatures, in wire form.

@@ -8,6 +8,7 @@ use super::listings::{self, Screen};
 
 /// The start of a command as a release spelled it, and as it is spelled today.
 const RENAMED: &[(&str, &str)] = &[
+    ("luciactl audit --json", "luciactl audit export --json"),
     ("luciactl events", "luciactl nodes events"),
     ("luciactl history", "luciactl nodes history"),
     ("luciactl label", "luciactl nodes label"),

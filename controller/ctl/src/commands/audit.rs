@@ -1,45 +1,31 @@
-//! `audit`: shows, exports and verifies the audit log, line by line.
+//! `audit`: exports and verifies the audit log, line by line.
 //!
 //! Each line holds the hash of the previous one, so lines are verified as they arrive. The controller could still
 //! rewrite the whole log. To detect that, an owner's machine records the last line it saw, as the worker does in its
 //! ledger.
 
-use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use lucia_daemon::clock::now;
-use lucia_people::api::audit::{AuditActor, AuditEntry, AuditError, AuditVia, NewerLine, follow_next_line};
-use lucia_people::text::display;
-use lucia_people::text::table::{PrintedRow, Screen, Tone, plain_cell, plain_cell_or};
-use lucia_proto::base::code::Code;
-use lucia_proto::base::ids::NodeId;
-use lucia_proto::base::limits::{AUDIT_LINE_MAX, AUDIT_PER_ANSWER_MAX};
+use lucia_people::api::audit::{AuditEntry, AuditError, NewerLine, follow_next_line};
+use lucia_proto::base::limits::AUDIT_LINE_MAX;
 use lucia_proto::base::text::{error_chain, escape, pluralize};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::audit_chain::AuditChain;
 use lucia_proto::files::maintenance::Restore;
-use lucia_proto::orders::OrderCode;
 
-use super::logs::parse_time;
+use super::acts::{ActOptions, show_acts};
 use crate::client::{Client, OwnerIdentity};
 use crate::files::{self, DirectoryLock, FileError};
 use crate::input;
-use crate::output::event_table::EventTable;
-use crate::output::names::DisplayNames;
-use crate::output::terminal::format_time;
 use crate::output::{Output, print_note, write_stdout};
 use crate::problem::{FAILED, Failure, problems};
 use crate::retry::ProgressLine;
-use crate::select::find::{NodeLookup, lookup_for_viewing};
 use crate::session::{Invocation, Session};
 use crate::trust;
 
-/// The polling interval when following.
-const PAUSE: Duration = Duration::from_secs(5);
 /// One progress step when reading a file.
 const MIB: u64 = 1 << 20;
 /// The note holds a line number and a hash.
@@ -76,7 +62,7 @@ const fn audit_error_code(error: &AuditError) -> &'static str {
     }
 }
 
-/// Show the audit log: who did what, from where, and with what result.
+/// Show who did what, on which nodes, and with what result. An order is one line.
 #[derive(Debug, Args)]
 #[command(
     args_conflicts_with_subcommands = true,
@@ -84,29 +70,14 @@ const fn audit_error_code(error: &AuditError) -> &'static str {
 Examples:
   luciactl audit -n 20 --follow
   luciactl audit --since 7d --by alice --node web-1
+  luciactl audit --grep nginx --result failed --json
   luciactl audit export > audit.jsonl
   luciactl audit verify
   luciactl audit verify audit.jsonl --anchor 1234:HEX"
 )]
 pub(crate) struct Audit {
-    /// Keep printing new lines.
-    #[arg(long, short)]
-    follow: bool,
-    /// Show only lines after this number.
-    #[arg(long, value_name = "N", default_value_t = 0)]
-    after: u64,
-    /// Skip lines before this time: an age such as 30m, 2h or 7d, or UTC such as 2026-12-25.
-    #[arg(long, value_name = "TIME", value_parser = |text: &str| parse_time(text, now()))]
-    since: Option<UnixTime>,
-    /// Show only what this actor did: the name of a person or token, or operator, worker, controller or node.
-    #[arg(long, value_name = "NAME")]
-    by: Option<String>,
-    /// Show only lines about or by this node, even a removed one: its hostname, id or code.
-    #[arg(long, value_name = "NODE")]
-    node: Option<String>,
-    /// Show only the last N matching lines.
-    #[arg(long, short = 'n', value_name = "N")]
-    lines: Option<usize>,
+    #[command(flatten)]
+    filter: ActOptions,
     #[command(subcommand)]
     verb: Option<AuditVerb>,
 }
@@ -142,7 +113,7 @@ pub(super) async fn run_audit(invocation: &Invocation, args: Audit) -> Result<()
     let session = Session::open(invocation).await?;
     let client = &session.client;
     match args.verb {
-        None => show_log(&session, &args).await,
+        None => show_acts(&session, &args.filter).await,
         Some(AuditVerb::Export) => {
             fetch_and_verify_log(client, &[], |line| Ok(write_stdout(line.as_bytes())?)).await.map(drop)
         }
@@ -216,81 +187,6 @@ fn verify_file(out: Output, file: &Path, anchor: Option<AuditChain>) -> Result<(
     drop(progress);
     let chain = verifier.finish()?;
     out.print(&chain, || describe_verification(&chain, anchor.as_ref()))
-}
-
-async fn show_log(session: &Session, args: &Audit) -> Result<(), Failure> {
-    let (client, mut after, follow) = (&session.client, args.after, args.follow);
-    let node = match &args.node {
-        Some(text) => Some(resolve_node_id(client, text).await?),
-        None => None,
-    };
-    let is_filtered = args.since.is_some() || args.by.is_some() || node.is_some();
-    let is_wanted = |entry: &AuditEntry| {
-        args.since.is_none_or(|since| entry.at >= since)
-            && args.by.as_deref().is_none_or(|name| matches_actor_or_token(entry, name))
-            && node.as_ref().is_none_or(|node| involved_node_ids(entry).any(|id| id == node))
-    };
-    // A filter reads every line, even for --since: times are out of order after the clock was set back.
-    let limit = if is_filtered { format!("&limit={AUDIT_PER_ANSWER_MAX}") } else { String::new() };
-    let heading = ["NUMBER", "TIME", "ACTION", "BY", "NODE", "RESULT", "ORDER", "FROM"];
-    let mut list = EventTable::new(session, &heading, &["NODE ID", "REFUSAL"], follow);
-    let (mut last, mut found) = (args.lines, VecDeque::new());
-    loop {
-        let view = client.fetch_audit_page(&format!("{after}{limit}")).await?.map_err(AuditProblem::Newer)?;
-        after = view.entries.iter().map(|entry| entry.sequence).fold(after, u64::max);
-        let has_more = after < view.last_sequence && !view.entries.is_empty();
-        found.extend(view.entries.into_iter().filter(is_wanted));
-        if let Some(count) = last {
-            found.drain(..found.len().saturating_sub(count));
-            if has_more {
-                let start = if is_filtered { 0 } else { view.last_sequence.saturating_sub(count as u64) };
-                after = after.max(start);
-                continue;
-            }
-        }
-        list.print_lines(found.make_contiguous(), involved_node_ids, |entry, names, screen| {
-            (audit_row(entry, names, screen), String::new())
-        })
-        .await?;
-        found.clear();
-        last = None;
-        if has_more {
-            continue;
-        }
-        list.warn_omitted_columns_once()?;
-        if !follow {
-            return list.finish(if is_filtered { "No lines match.\n" } else { "No lines yet.\n" });
-        }
-        tokio::time::sleep(PAUSE).await;
-    }
-}
-
-/// A full id needs no lookup, so it also works for a node that the controller has forgotten.
-async fn resolve_node_id(client: &Client, name_or_id: &str) -> Result<NodeId, Failure> {
-    if let Ok(id) = name_or_id.parse() {
-        return Ok(id);
-    }
-    Ok(match lookup_for_viewing(client, name_or_id).await? {
-        NodeLookup::Node(id) => id,
-        NodeLookup::Machine(machine, _) => machine.node_id,
-    })
-}
-
-fn matches_actor_or_token(entry: &AuditEntry, name: &str) -> bool {
-    let actor = match &entry.actor {
-        AuditActor::Owner(_, name) | AuditActor::Applicant(_, name) => name.as_str(),
-        AuditActor::Operator(_) => "operator",
-        AuditActor::Node(_) => "node",
-        AuditActor::Worker => "worker",
-        AuditActor::Controller => "controller",
-    };
-    actor == name || entry.token.as_ref().is_some_and(|token| token.as_str() == name)
-}
-
-/// Returns the node that a line is about, and the node that acted.
-fn involved_node_ids(entry: &AuditEntry) -> impl Iterator<Item = &NodeId> {
-    let by = if let AuditActor::Node(id) = &entry.actor { Some(id) } else { None };
-    entry.node.as_ref().into_iter().chain(by)
 }
 
 async fn fetch_and_verify_log(
@@ -376,50 +272,6 @@ fn save_anchor(me: &OwnerIdentity, chain: &AuditChain, replaced: Option<AuditCha
     lock.write_note(&file, chain).map_err(|error| AuditProblem::Note(error).into())
 }
 
-fn audit_row(entry: &AuditEntry, names: &DisplayNames, screen: Screen) -> PrintedRow {
-    vec![
-        plain_cell(entry.sequence),
-        plain_cell(format_time(screen, entry.at)),
-        plain_cell(entry.action.describe()),
-        plain_cell(describe_actor(entry, names)),
-        plain_cell_or(entry.node.as_ref().map(|id| names.display_name(id)), ""),
-        result_cell(entry),
-        plain_cell_or(entry.order_id.map(|order_id| order_id.verification_code()), ""),
-        plain_cell_or(entry.from, ""),
-        plain_cell_or(entry.node.as_ref(), ""),
-        plain_cell_or(entry.refused.map(Code::as_str).or_else(|| entry.order_refused.map(OrderCode::as_str)), ""),
-    ]
-}
-
-fn result_cell(entry: &AuditEntry) -> (String, Tone) {
-    let refused = entry.refused.map(display::describe_call_refusal);
-    let refused = refused.or_else(|| entry.order_refused.map(display::describe_order_refusal));
-    let more = entry.more.map(|more| format!(", and {} more in that minute", pluralize(more, "call")));
-    match refused {
-        Some(why) => (format!("refused: {why}{}", more.unwrap_or_default()), Tone::Bad),
-        None => plain_cell(entry.describe_subject().unwrap_or_else(|| format!("done{}", more.unwrap_or_default()))),
-    }
-}
-
-/// Describes the actor, and whether they used a page session or a token.
-fn describe_actor(entry: &AuditEntry, names: &DisplayNames) -> String {
-    let who = match &entry.actor {
-        AuditActor::Node(id) => format!("node {}", names.display_name(id)),
-        // Use the same names as events, which have the same actors.
-        AuditActor::Operator(uid) => display::actor_display_name(&format!("operator:{uid}")),
-        AuditActor::Worker => display::actor_display_name("worker"),
-        AuditActor::Controller => display::actor_display_name("controller"),
-        // The action column already shows that an applicant is applying.
-        AuditActor::Owner(_, name) | AuditActor::Applicant(_, name) => escape(name.as_str()),
-    };
-    let by = match (entry.via, &entry.token) {
-        (_, Some(token)) => format!(", token {}", escape(token.as_str())),
-        (Some(AuditVia::Session), None) => ", in a session".to_owned(),
-        (Some(AuditVia::Key) | None, None) => String::new(),
-    };
-    format!("{who}{by}")
-}
-
 fn describe_verification(chain: &AuditChain, anchor: Option<&AuditChain>) -> String {
     let known = match anchor {
         Some(anchor) => format!("Unchanged up to line {}, the known anchor.", anchor.entries),
@@ -429,44 +281,4 @@ fn describe_verification(chain: &AuditChain, anchor: Option<&AuditChain>) -> Str
     let AuditChain { entries, head } = chain;
     let lines = pluralize(*entries, "line");
     format!("Verified the hash chain of {lines}.\n{known}\nAnchor for next time: {entries}:{head}\n")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn audit_and_events_name_actors_alike() {
-        let entry = |actor: &str, more: &str| {
-            let text = format!(
-                r#"{{"sequence":1,"prev":"{}","at":"2026-11-30T20:00:00Z","actor":{actor},"action":"window-opened"{more}}}"#,
-                "0".repeat(64)
-            );
-            lucia_proto::base::json::from_str::<AuditEntry>(&text, 4096, 8).unwrap()
-        };
-        let id = "1a2b3c4d5e6f00000000000000000000";
-        for (actor, event) in [
-            (r#"{"kind":"operator","uid":1000}"#, display::actor_display_name("operator:1000")),
-            (r#"{"kind":"worker"}"#, display::actor_display_name("worker")),
-            (r#"{"kind":"controller"}"#, display::actor_display_name("controller")),
-            (&format!(r#"{{"kind":"node","nodeId":"{id}"}}"#), "node 1a2b-3c4d-5e6f".to_owned()),
-            (
-                &format!(r#"{{"kind":"applicant","ownerId":"{id}","name":"bob"}}"#),
-                display::actor_display_name("owner:bob"),
-            ),
-            (
-                &format!(r#"{{"kind":"owner","ownerId":"{id}","name":"alice"}}"#),
-                display::actor_display_name("owner:alice"),
-            ),
-        ] {
-            assert_eq!(describe_actor(&entry(actor, ""), &DisplayNames::default()), event);
-        }
-        let session = entry(r#"{"kind":"worker"}"#, r#","via":"session""#);
-        // Actions of a session are distinguishable from those of a key.
-        let by_key = entry(r#"{"kind":"worker"}"#, "");
-        assert_ne!(
-            describe_actor(&session, &DisplayNames::default()),
-            describe_actor(&by_key, &DisplayNames::default())
-        );
-    }
 }

@@ -1,5 +1,6 @@
 //! All commands, one file per noun, each with its arguments, call, output and errors.
 
+mod acts;
 mod admissions;
 mod agents;
 mod alerts;

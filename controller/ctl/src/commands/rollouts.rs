@@ -35,7 +35,7 @@ problems! {
         NotAJob(code: VerificationCode) = "not_a_job", FAILED,
             ["cannot retry order {code}: its kind cannot be retried"], ["give the order again with its own command"];
         NothingLeft(code: VerificationCode) = "nothing_to_retry", FAILED,
-            ["nothing to retry: order {code} is still open, or has succeeded on every node that is left"], ["see luciactl orders result {code}"];
+            ["nothing to retry: order {code} or a retry of it is still open, or has succeeded on every node that is left"], ["see luciactl orders result {code}"];
         Unsigned(code: VerificationCode) = "order_unsigned", FAILED,
             ["nothing was signed: no current owner has signed order {code} with luciactl, for all of those nodes"], ["give the order again with its own command"];
     }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use lucia_daemon::clock;
+use lucia_people::api::owner_api::STATE_DRAFT_LIFETIME;
 use lucia_proto::base::limits::{ORDER_AHEAD, ORDER_LIFETIME_MAX};
 use lucia_proto::base::text::format_duration;
 use lucia_proto::base::time::UnixTime;
@@ -12,9 +13,6 @@ use crate::client::{Client, OwnerIdentity};
 use crate::output::print_note;
 use crate::problem::{Failure, REFUSED, problems};
 use crate::trust;
-
-/// How long before its first signature a draft may be dated. An older revocation could lose to a recent grant.
-const DRAFT_AGE_MAX: Duration = Duration::from_secs(15 * 60);
 
 problems! {
     /// Why a state order cannot be dated.
@@ -66,6 +64,6 @@ pub(crate) async fn check_draft_date(
     }
     let now = date_order(client, me, draft.body().is_revocation()).await?;
     let date = draft.head().issued_at;
-    let age = if is_signed { ORDER_LIFETIME_MAX } else { DRAFT_AGE_MAX };
+    let age = if is_signed { ORDER_LIFETIME_MAX } else { STATE_DRAFT_LIFETIME };
     if (now.minus(age)..=now).contains(&date) { Ok(()) } else { Err(WorkerTimeError::Misdated(date, now, age).into()) }
 }

@@ -44,56 +44,45 @@ fn audit_page(after: u64, entries: &[AuditEntry], chain: &AuditChain) -> Step {
 }
 
 #[test]
-fn the_audit_is_shown_and_written_out_whole() {
+fn the_audit_is_written_out_whole() {
     let world = world();
     let (entries, chain) = audit_log(&world, 3, "alice");
-    let parts = || vec![audit_page(0, &entries[..2], &chain), audit_page(2, &entries[2..], &chain)];
-    let [first, last] = <[Step; 2]>::try_from(parts()).ok().unwrap();
-    let shown = vec![first, crate::orders::serve_nodes(&world), last];
-    let script = shown.into_iter().chain(parts()).chain(parts()).chain([audit_page(3, &[], &chain)]).collect();
+    let script = vec![audit_page(0, &entries[..2], &chain), audit_page(2, &entries[2..], &chain)];
     let server = ScriptedController::new(world.clone(), script);
-    let site = Workstation::alice(&world, server.port);
-    let output = site.run(&["audit"]);
-    assert_exit(&output, 0, "alice");
-    expect_file!["snapshots/audit.txt"].assert_eq(&normalize_output(&world, &output_text(&output), &[]));
-    assert!(!output_text(&output).contains(world.node.node_id.as_str()), "{}", output_text(&output));
-    assert_eq!(output_text(&site.run(&["audit", "--json"])), json_lines(&entries));
-    assert_eq!(output_text(&site.run(&["audit", "export"])), json_lines(&entries));
-    let output = site.run(&["audit", "--after", "3"]);
-    assert_exit(&output, 0, "");
-    assert!(!output_text(&output).contains("alice"), "{}", output_text(&output));
+    assert_eq!(output_text(&Workstation::alice(&world, server.port).run(&["audit", "export"])), json_lines(&entries));
     server.finish();
 }
 
 #[test]
-fn the_audit_is_filtered_by_time_actor_node_and_count() {
+fn controller_filters_acts_and_the_oldest_is_first() {
     let world = world();
-    let (mut entries, chain) = audit_log(&world, 5, "alice");
-    entries[1].actor = AuditActor::Worker;
-    entries[2].node = Some(world.other.node_id.clone());
-    // The clock was set back in between.
-    entries[3].at = world.now.minus(Duration::from_secs(7200));
-    let page = |after: usize, end: usize| {
-        let view = AuditView { entries: entries[after..end].to_vec(), last_sequence: 5, head: chain.head };
-        respond_with(format!("GET /api/host/audit?after={after}&limit=500"), &view)
+    let act = |sequence: u64| {
+        serde_json::json!({
+            "sequence": sequence, "at": world.now, "actor": {"kind": "owner", "ownerId": world.alice.id, "name": "alice"},
+            "from": "192.0.2.7", "action": "order-given", "intent": OrderId::from_head_json("{}"), "kind": "exec", "state": "failed",
+            "nodes": [{"nodeId": world.node.node_id, "hostname": "n7", "stage": "failed", "exitCode": 3}], "script": "df\nfalse",
+        })
     };
-    let all = || vec![page(0, 2), page(2, 5)];
-    let named = || [crate::orders::serve_nodes(&world)].into_iter().chain(all()).collect();
-    for (args, script, want) in [
-        (&["--by", "worker"][..], all(), &[1][..]),
-        (&["--by", "bob"], all(), &[]),
-        (&["--since", "1h"], all(), &[0, 1, 2, 4]),
-        (&["--node", world.other.hostname.as_str()], named(), &[2]),
-        (&["--by", "alice", "--since", "1h", "-n", "2"], all(), &[2, 4]),
-        // Without a filter it skips to the end.
-        (&["-n", "1"], vec![audit_page(0, &entries[..2], &chain), audit_page(4, &entries[4..], &chain)], &[4]),
-    ] {
-        let server = ScriptedController::new(world.clone(), script);
-        let output = Workstation::alice(&world, server.port).run(&[&["audit", "--json"], args].concat());
-        let want: Vec<_> = want.iter().map(|at: &usize| entries[*at].clone()).collect();
-        assert_eq!(output_text(&output), json_lines(&want), "{args:?}");
-        server.finish();
-    }
+    let page = |query: &str, sequence, before: Option<u64>| {
+        let view = serde_json::json!({"acts": [act(sequence)], "before": before, "lastSequence": 9});
+        respond_with(format!("GET /api/host/audit/acts?{query}"), &view)
+    };
+    let filter = format!("q=rm+-rf+%26&by=alice&node={}&state=failed&after=0", world.node.node_id);
+    let script = vec![
+        crate::orders::serve_nodes(&world),
+        page(&format!("{filter}&limit=2"), 7, Some(5)),
+        page(&format!("{filter}&limit=1&before=5"), 4, Some(2)),
+        page("after=3&limit=500", 7, Some(5)),
+        page("after=3&limit=500&before=5", 4, Some(5)),
+    ];
+    let server = ScriptedController::new(world.clone(), script);
+    let site = Workstation::alice(&world, server.port);
+    let output =
+        site.run(&["audit", "--grep", "rm -rf &", "--by", "alice", "--node", "n7", "--result", "failed", "-n", "2"]);
+    expect_file!["snapshots/audit.txt"].assert_eq(&normalize_output(&world, &output_text(&output), &[]));
+    assert_exit(&output, 0, "alice");
+    assert_exit(&site.run(&["audit", "--after", "3"]), 1, "does not advance");
+    server.finish();
 }
 
 #[test]
@@ -283,7 +272,7 @@ fn later_entries_from_the_controller_ask_for_an_upgrade() {
     let world = world();
     let entries = serde_json::json!([{"schemaVersion": 3, "sequence": 1, "later": {}}]);
     let view = serde_json::json!({"entries": entries, "lastSequence": 1, "head": Digest::ZERO});
-    let commands: [&[&str]; 3] = [&["audit"], &["audit", "export"], &["audit", "verify"]];
+    let commands: [&[&str]; 2] = [&["audit", "export"], &["audit", "verify"]];
     let script = commands.iter().map(|_| respond_with("GET /api/host/audit?after=0".to_owned(), &view)).collect();
     let server = ScriptedController::new(world.clone(), script);
     let site = Workstation::alice(&world, server.port);

@@ -145,7 +145,11 @@ pub(crate) fn drafts_view(world: &OrderWorld, of: &[(&Draft, DraftState, Vec<Out
             at: world.now,
             drafted_by: "owner:alice".parse().unwrap(),
             stages: (outcomes.iter())
-                .map(|one| StageOnNode { node_id: one.node_id.clone(), stage: NodeStage::from_answer(one.refused) })
+                .map(|one| StageOnNode {
+                    reason: None,
+                    node_id: one.node_id.clone(),
+                    stage: NodeStage::from_answer(one.refused),
+                })
                 .collect(),
             outcomes: outcomes.clone(),
             gone: Vec::new(),

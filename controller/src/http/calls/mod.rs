@@ -137,6 +137,7 @@ async fn dispatch_people_call(
         PeopleCall::Nodes => json_ok::<on::Nodes>(fleet::list_nodes(state, request).await),
         PeopleCall::Agents => json_ok::<on::Agents>(fleet::list_agents(state, request).await),
         PeopleCall::Node => json_ok::<on::Node>(fleet::get_node(state, request).await),
+        PeopleCall::Acts => json_ok::<on::Acts>(audit::search_acts(state, request).await),
         PeopleCall::Audit => json_ok::<on::Audit>(audit::list_entries(state, request).await),
         PeopleCall::Challenge => json_ok::<on::Challenge>(owners::issue_challenge(state, request)),
         PeopleCall::Apply => json_ok::<on::Apply>(owners::submit_roster_application(state, request).await),

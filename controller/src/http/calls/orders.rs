@@ -45,18 +45,9 @@ pub(super) async fn create_draft_from_form(state: &AppState, request: &CheckedCa
 pub(super) async fn get_draft(state: &AppState, request: &CheckedCall<'_>) -> Result<DraftView, Refusal> {
     let code = request.path_code()?.clone();
     let view = run_blocking(state, move |parts| parts.orders.get_draft(&code)).await?;
-    let is_owner = match request.caller {
-        Caller::Person(Requester::Operator(_)) => true,
-        Caller::Person(Requester::Owner { id, .. })
-        | Caller::ReadOnly(Requester::Owner { id, .. }, ReadScope::WithLogs) => {
-            state.shared.parts.people.owner_role(id) == Some(Role::Owner)
-        }
-        Caller::ReadOnly(Requester::Operator(_), _)
-        | Caller::ReadOnly(_, ReadScope::Fleet)
-        | Caller::Token
-        | Caller::Stranger(_) => false,
-    };
-    if is_owner || OrderHead::parse(&view.draft.head_json).is_ok_and(|head| !is_body_owner_only(head.kind)) {
+    if may_read_scripts(state, request)
+        || OrderHead::parse(&view.draft.head_json).is_ok_and(|head| !is_body_owner_only(head.kind))
+    {
         return Ok(view);
     }
     Err(Refusal::new(Code::RoleRequired, "Only owners can read a script, because it may hold secrets."))
@@ -74,4 +65,18 @@ pub(super) async fn drop_draft(state: &AppState, request: &CheckedCall<'_>) -> R
     let (code, by) = (request.path_code()?.clone(), request.requester()?.clone());
     run_blocking(state, move |parts| parts.orders.drop_draft(&code, &by)).await?;
     list_drafts(state, request).await
+}
+
+pub(super) fn may_read_scripts(state: &AppState, request: &CheckedCall<'_>) -> bool {
+    match request.caller {
+        Caller::Person(Requester::Operator(_)) => true,
+        Caller::Person(Requester::Owner { id, .. })
+        | Caller::ReadOnly(Requester::Owner { id, .. }, ReadScope::WithLogs) => {
+            state.shared.parts.people.owner_role(id) == Some(Role::Owner)
+        }
+        Caller::ReadOnly(Requester::Operator(_), _)
+        | Caller::ReadOnly(_, ReadScope::Fleet)
+        | Caller::Token
+        | Caller::Stranger(_) => false,
+    }
 }

@@ -21,6 +21,8 @@ pub(super) struct QueryParams<'a> {
     pub(super) wait: Duration,
     pub(super) nonce: Option<Nonce>,
     pub(super) known: Option<Digest>,
+    /// Each text as `name=value`, still encoded.
+    pub(super) texts: Vec<String>,
 }
 
 impl<'a> QueryParams<'a> {
@@ -36,6 +38,7 @@ impl<'a> QueryParams<'a> {
             | QueryParam::AfterCode
             | QueryParam::Wait(_)
             | QueryParam::Nonce
+            | QueryParam::Text(..)
             | QueryParam::Known => None,
         });
         let mut params = Self {
@@ -45,6 +48,7 @@ impl<'a> QueryParams<'a> {
             wait: Duration::ZERO,
             nonce: None,
             known: None,
+            texts: Vec::new(),
         };
         let mut left = accepted.to_vec();
         for pair in text.split('&').filter(|pair| !pair.is_empty()) {
@@ -65,6 +69,7 @@ impl<'a> QueryParams<'a> {
                 self.limit = usize::try_from(parse_number_in_range(value, 1, u64::try_from(most).ok()?)?).ok()?
             }
             QueryParam::Nonce => self.nonce = Some(Nonce::from_bytes(value.parse::<Digest>().ok()?.as_bytes())),
+            QueryParam::Text(name, _) => self.texts.push(format!("{name}={value}")),
             QueryParam::Known => self.known = Some(value.parse().ok()?),
             QueryParam::Wait(most) => self.wait = Duration::from_secs(parse_number_in_range(value, 0, most)?),
         }

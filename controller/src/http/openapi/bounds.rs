@@ -77,7 +77,10 @@ pub(super) fn member_bound(type_name: &str, key: &str) -> Option<Value> {
         // Only the body's size bounds it, and a key takes at least four bytes there.
         ("TrustView", "registerContent") => chars(lucia_proto::base::limits::REGISTER_MAX),
         ("ScriptsView", "scripts") => items(lucia_people::api::scripts::SCRIPTS_MAX),
-        ("AuditView", "entries") => items(AUDIT_PER_ANSWER_MAX),
+        ("AuditView", "entries") | ("ActsView", "acts") => items(AUDIT_PER_ANSWER_MAX),
+        ("ActLine", "signers") => items(OWNERS_MAX),
+        ("ActLine", "nodes") => items(ORDER_NODES_MAX),
+        ("ActLine", "script") => chars(8 * lucia_proto::base::limits::SCRIPT_MAX),
         ("ErrorText", "message") => chars(4096),
         _ => return None,
     })

@@ -282,7 +282,7 @@ fn people() -> Vec<Sample> {
     let entry = |actor: Value| {
         json!({
             "schemaVersion": 2, "sequence": 1, "at": AT, "actor": actor, "from": "192.0.2.1", "via": "session", "action": "draft-added", "node": ID,
-            "intent": HASH, "refused": "not_found", "intentRefused": "expired", "token": "prometheus", "more": 7,
+            "intent": HASH, "order": {"kind": "exec", "about": "x", "nodeCount": 1}, "refused": "not_found", "intentRefused": "expired", "token": "prometheus", "more": 7,
             "job": {"end": "done", "exitCode": 0, "scriptSha256": HASH, "outputSha256": HASH},
             "file": HASH, "until": AT, "script": {"name": "uptime", "sha256": HASH}, "ask": "logs", "log": "ssh.service", "prev": HASH,
         })
@@ -314,7 +314,7 @@ fn people() -> Vec<Sample> {
             json!({"serverTime": AT, "drafts": [{
                 "code": CODE, "intent": HASH, "kind": "ssh-key", "about": "alice: +laptop", "owner": ID, "signers": [ID], "state": "signed", "at": AT,
                 "draftedBy": "owner:alice", "handedOut": true, "outcomes": [{"nodeId": ID, "at": AT, "refused": "expired"}],
-                "gone": [{"nodeId": ID, "hostname": "web-1", "removedAt": AT}], "stages": [{"nodeId": ID, "stage": "done"}], "wave": wave(),
+                "gone": [{"nodeId": ID, "hostname": "web-1", "removedAt": AT}], "stages": [{"nodeId": ID, "stage": "done", "reason": "x"}], "wave": wave(),
             }]}),
         ),
         Sample::new::<StateOrdersView>(
@@ -344,6 +344,15 @@ fn people() -> Vec<Sample> {
         Sample::new::<ReadOnlyView>("ReadOnlyView", read_only()),
         Sample::new::<TokensView>("TokensView", json!({"serverTime": AT, "tokens": [token]})),
         Sample::new::<CreatedToken>("TokenMade", json!({"token": token, "secret": format!("t1.{}", "A".repeat(43))})),
+        Sample::new::<lucia_people::api::acts::ActsView>(
+            "ActsView",
+            json!({"lastSequence": 6, "before": 1, "acts": [{
+                "sequence": 1, "at": AT, "actor": {"kind": "worker"}, "signers": [{"kind": "worker"}], "from": "192.0.2.1", "via": "key",
+                "action": "order-given", "intent": HASH, "isStored": true, "kind": "exec", "about": "x", "token": "prometheus", "state": "failed",
+                "refused": "not_found", "script": "true", "scriptName": "uptime",
+                "nodes": [{"nodeId": ID, "hostname": "web-1", "stage": "failed", "exitCode": 1}],
+            }]}),
+        ),
         Sample::new::<AuditView>(
             "AuditView",
             json!({"lastSequence": 6, "head": HASH, "entries": [
@@ -365,7 +374,7 @@ fn jobs() -> Vec<Sample> {
     });
     let node = json!({
         "nodeId": ID, "hostname": "web-1", "removed": true, "stage": "killed", "waiting": "offline", "refused": "expired",
-        "summary": summary, "hasResult": true,
+        "summary": summary, "hasResult": true, "retry": {"code": "1a2b-3c4d-5e6f", "stage": "done"},
     });
     let output = json!({"head": "AAAA", "omittedBytes": 1, "tail": "AAAA"});
     let progress = json!({

@@ -63,13 +63,3 @@ fn one_node_cannot_crowd_others_off_the_keys_page() {
     let text = render(&KeysPage::new(frame("/keys"), &[flooding, honest])).unwrap();
     assert!(text.contains(&account) && text.contains("data-key=\"omitted\"") && text.matches("<tr").count() < 300);
 }
-
-#[test]
-fn audit_shows_time_and_links_only_existing_orders() {
-    let line = draft_line(DraftState::Done);
-    let entries = [AuditEntry { order_id: Some(line.order_id), ..audit_entry() }];
-    let document = |retained: bool| lists::audit_with("", &entries, retained.then_some(line.order_id).as_slice());
-    let link = format!("href=\"/orders/{}\"", line.code);
-    assert!(document(true).contains(&link) && !document(false).contains(&link));
-    assert!(document(false).contains(&line.code.to_string()) && document(true).contains("2026-11-29T20:00:00Z"));
-}

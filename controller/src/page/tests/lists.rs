@@ -1,7 +1,7 @@
 //! Orders and Audit: folding, filters and the export.
 
+use lucia_people::api::acts::{Act, ActOnNode, ActsView};
 use lucia_people::api::waves::{WaveState, WaveView};
-use lucia_proto::base::ids::NodeId;
 use lucia_proto::orders::OrderId;
 
 use super::*;
@@ -10,17 +10,46 @@ fn audit_filter(query: &str) -> ListFilter {
     ListFilter::parse(&AUDIT_LIST, Some(query).filter(|query| !query.is_empty())).unwrap()
 }
 
-/// The audit page for these entries, oldest first, while the controller still has the orders in `retained`.
-pub(super) fn audit_with(query: &str, entries: &[AuditEntry], retained: &[OrderId]) -> String {
-    let (wanted, names) = (audit_filter(query), names());
-    let mut part = AuditSearch::new(&wanted, &names, retained.iter().map(|id| (*id, OrderKind::SshKey)).collect());
-    let older =
-        entries.iter().rev().find(|entry| !part.collect_unless_full((*entry).clone())).map(|entry| entry.sequence + 1);
-    render(&AuditPage::new(frame("/audit"), &part, older, entries.last().map_or(0, |entry| entry.sequence))).unwrap()
+fn audit_with(query: &str, acts: &[Act], before: Option<u64>) -> String {
+    let found = ActsView { acts: acts.to_vec(), before, last_sequence: acts.len() as u64 };
+    render(&AuditPage::new(frame("/audit"), &audit_filter(query), &found)).unwrap()
 }
 
-pub(super) fn audit(entries: &[AuditEntry]) -> String {
-    audit_with("", entries, &[])
+pub(super) fn audit(acts: &[Act]) -> String {
+    audit_with("", acts, None)
+}
+
+pub(super) fn plain_act() -> Act {
+    let act = serde_json::json!({
+        "sequence": 1, "at": time(NOW), "actor": {"kind": "operator", "uid": 0}, "action": "window-opened", "state": "done",
+    });
+    serde_json::from_value(act).unwrap()
+}
+
+pub(super) fn refused_act() -> Act {
+    let (refused, state) = (Some(Code::ActorRequired), Some(DraftState::Refused));
+    Act { refused, state, via: Some(AuditVia::Session), ..plain_act() }
+}
+
+/// A script of alice's, which has failed on the last of `nodes`.
+pub(super) fn script_act(script: &str, nodes: u32) -> Act {
+    let on_node = |number: u32| ActOnNode {
+        node_id: format!("{number:032x}").parse().unwrap(),
+        hostname: format!("n{number}").parse().ok(),
+        stage: Some(if number == nodes { NodeStage::Failed } else { NodeStage::Done }),
+        exit_code: Some(if number == nodes { 3 } else { 0 }),
+    };
+    Act {
+        actor: AuditActor::Owner(OrderWorld::new(time(NOW)).alice.id, "alice".parse().unwrap()),
+        action: AuditAction::OrderGiven,
+        order_id: Some(OrderId::from_head_json(script)),
+        is_stored: true,
+        kind: Some(OrderKind::Exec),
+        state: Some(DraftState::Failed),
+        nodes: (1..=nodes).map(on_node).collect(),
+        script: Some(script.to_owned()),
+        ..plain_act()
+    }
 }
 
 fn search<T>(query: &str, lines: &[DraftLine], with: impl FnOnce(&OrderSearch<'_>) -> T) -> T {
@@ -32,6 +61,7 @@ fn search<T>(query: &str, lines: &[DraftLine], with: impl FnOnce(&OrderSearch<'_
         names: &names(),
         roster: Some(&roster()),
         headlines: &ScriptHeadlines::new(),
+        scripts: &std::collections::BTreeMap::new(),
     })
 }
 
@@ -47,106 +77,32 @@ fn row_keys(text: &str) -> Vec<&str> {
     text.split("<tr data-key=\"").skip(1).map(|rest| rest.split('"').next().unwrap()).collect()
 }
 
-fn numbered(entries: impl IntoIterator<Item = AuditEntry>) -> Vec<AuditEntry> {
-    entries.into_iter().zip(1..).map(|(entry, sequence)| AuditEntry { sequence, ..entry }).collect()
-}
-
 /// Copies of an order, each with its own code.
 pub(super) fn with_unique_codes(lines: impl IntoIterator<Item = DraftLine>) -> Vec<DraftLine> {
     let code = |number: u16| format!("0000-0000-{number:04}").parse().unwrap();
     lines.into_iter().zip(1..).map(|(line, number)| DraftLine { code: code(number), ..line }).collect()
 }
 
-/// An order that alice drafts and signs, and that the last of `nodes` refuses.
-pub(super) fn order_entries(order: &str, nodes: u32) -> Vec<AuditEntry> {
-    let alice = AuditActor::Owner(OrderWorld::new(time(NOW)).alice.id, "alice".parse().unwrap());
-    let step = |actor, act| AuditEntry {
-        order_id: Some(OrderId::from_head_json(order)),
-        ..AuditEntry::new(time(NOW), actor, act)
-    };
-    let report = |number: u32| {
-        let id: NodeId = if number == nodes { node_line().node_id } else { format!("{number:032x}").parse().unwrap() };
-        let order_refused = (number == nodes).then_some(OrderCode::KindForbidden);
-        AuditEntry { node: Some(id.clone()), order_refused, ..step(AuditActor::Node(id), AuditAction::OrderSettled) }
-    };
-    let signed = [AuditAction::DraftAdded, AuditAction::OrderSigned, AuditAction::OrderGiven]
-        .map(|act| step(alice.clone(), act));
-    numbered(signed.into_iter().chain((1..=nodes).map(report)))
+#[test]
+fn audit_links_preserve_the_filter_and_stay_small() {
+    let acts = vec![script_act("<img src=x>", 300); 50];
+    let text = audit_with("by=alice&q=", &acts, Some(11));
+    assert!(text.contains(&escaped("/audit?by=alice&before=11")) && !text.contains("<img") && !text.contains("paused"));
+    assert!(text.contains("failed: n300; done: n1, ") && text.len() < 96 * 1024, "{}", text.len());
+    assert!(!audit(&[Act { is_stored: false, ..script_act("true", 1) }]).contains("href=\"/orders/"));
+    assert!(audit_with("", &[], Some(11)).contains("paused at entry 11"));
 }
 
 #[test]
-fn audit_counts_failed_nodes_and_links_no_token_as_server() {
-    let (wanted, names, entries) = (audit_filter(""), names(), order_entries("one", 1));
-    for (kind, has_link) in [(OrderKind::Exec, true), (OrderKind::JoinToken, false)] {
-        let mut part = AuditSearch::new(&wanted, &names, [(OrderId::from_head_json("one"), kind)].into());
-        assert!(entries.iter().chain(entries.last()).rev().all(|entry| part.collect_unless_full(entry.clone())));
-        let text = render(&AuditPage::new(frame("/audit"), &part, None, 5)).unwrap();
-        assert!(text.contains(">1 refused or failed"), "{text}");
-        assert_eq!(text.contains("href=\"/servers/"), has_link, "{text}");
-    }
-}
-
-#[test]
-fn refusal_that_the_node_took_back_is_no_failure() {
-    let mut entries = order_entries("one", 1);
-    assert!(audit(&entries).contains("tag bad"));
-    entries.push(AuditEntry { order_refused: None, ..entries.last().unwrap().clone() });
-    assert!(!audit(&entries).contains("tag bad"));
-}
-
-#[test]
-fn audit_pages_newest_first_and_links_preserve_filter() {
-    let entries = numbered(vec![audit_entry(); 60]);
-    let newest = audit(&entries);
-    assert_eq!(row_keys(&newest), (11..=60).rev().map(|number| number.to_string()).collect::<Vec<_>>());
-    assert!(newest.contains("href=\"/audit?before=11\"") && newest.contains("data-live=\"audit\""));
-    let oldest = audit_with("before=11", &entries[..10], &[]);
-    assert!(!oldest.contains("before=") && !oldest.contains("data-live") && oldest.contains("<a href=\"/audit\">N"));
-    let filtered = audit_with("by=operator&q=", &entries, &[]);
-    assert!(filtered.contains(&escaped("/audit?by=operator&before=11")) && !filtered.contains("data-live"));
-    let refused = audit(&[refused_in_a_session()]);
-    let result = refused.split_once("title=\"actor_required\">").unwrap().1.split('<').next().unwrap();
-    assert!(result.contains("2 more calls") && refused.contains(">session</span>"), "{refused}");
-}
-
-#[test]
-fn folded_order_entries_still_show_refusals() {
-    let entries = numbered([order_entries("one", 300), vec![audit_entry()]].concat());
-    let text = audit(&entries);
-    assert_eq!(row_keys(&text), ["304", "3"]);
-    let visible = text.split_once("</details>").unwrap().1;
-    assert!(visible.contains("tag bad\">1 ") && visible.contains("300 nodes"), "{visible}");
-    assert!(text.contains(": n1 (refused: ") && text.matches("<li>").count() < 30, "{text}");
-    let each = format!("q={}", OrderId::from_head_json("one").verification_code());
-    assert!(text.contains(&format!("href=\"/audit?{each}\"")));
-    assert_eq!(row_keys(&audit_with(&each, &entries, &[]))[..2], ["303", "302"]);
-    // A full page of orders stays small.
-    let many = numbered((0..60).flat_map(|order| order_entries(&order.to_string(), 20)));
-    assert!(row_keys(&audit(&many)).len() == 50 && audit(&many).len() < 72 * 1024, "{}", audit(&many).len());
-}
-
-#[test]
-fn each_filter_of_the_audit_selects_its_entries() {
-    let yesterday = AuditEntry { at: time(NOW - 20 * 3600 - 1), node: None, ..audit_entry() };
-    let entries = numbered([vec![yesterday], order_entries("one", 1)].concat());
-    for (query, want) in [
-        ("by=Alice", ["4"].as_slice()),
-        ("by=ali", &[]),
-        ("by=operator", &["1"]),
-        ("node=n1", &["5"]),
-        ("node=01234567", &["5"]),
-        ("node=01", &[]),
-        ("state=failed", &["5"]),
-        ("state=done", &["4", "1"]),
-        ("since=2026-11-29", &["4"]),
-        ("until=2026-11-28", &["1"]),
-        ("since=2026-11-30%2B05:30", &["4"]),
-        ("since=2026-11-29-23:00", &[]),
-        ("q=WINDOW+opened", &["1"]),
-        ("q=kind_forbidden&by=alice", &[]),
-    ] {
-        assert_eq!(row_keys(&audit_with(query, &entries, &[])), want, "{query}");
-    }
+fn filter_reads_days_in_any_zone_and_refuses_nonsense() {
+    let times = |query| (audit_filter(query).criteria.since, audit_filter(query).criteria.until);
+    let at = |text: &str| text.parse::<UnixTime>().ok();
+    assert_eq!(times("since=2026-11-29&until=2026-11-29"), (at("2026-11-29T00:00:00Z"), at("2026-11-29T23:59:59Z")));
+    assert_eq!(
+        times("since=2026-11-30%2B05:30&until=2026-11-30T01:02:03Z"),
+        (at("2026-11-29T18:30:00Z"), at("2026-11-30T01:02:03Z"))
+    );
+    assert_eq!(times("since=2026-11-29-23:00").0, at("2026-11-29T23:00:00Z"));
     let long = format!("q={}", "x".repeat(401));
     for query in [
         "",
@@ -161,7 +117,7 @@ fn each_filter_of_the_audit_selects_its_entries() {
     ] {
         assert!(ListFilter::parse(&AUDIT_LIST, Some(query)).is_none(), "{query}");
     }
-    assert!(!audit_with("q=%22%3E%3Cimg+src%3Dx%3E", &entries, &[]).contains("<img"));
+    assert!(!audit_with("q=%22%3E%3Cimg+src%3Dx%3E", &[], None).contains("<img"));
 }
 
 #[test]
@@ -179,12 +135,29 @@ fn orders_filter_across_pages_and_rollouts_fold() {
     assert!(first.contains("wave 2 of 3") && first.contains("href=\"/orders?after=0000-0000-0052\""));
     let last = orders_with("after=0000-0000-0102", &lines);
     assert!(row_keys(&last).len() == 18 && !last.contains("rel=\"next\""));
-    for (query, count) in
-        [("state=refused", 1), ("state=stopped", 1), ("q=0120", 1), ("by=alice", 50), ("by=bob", 0), ("node=n2", 0)]
-    {
+    for (query, count) in [
+        ("state=refused", 1),
+        ("state=failed", 1),
+        ("state=stopped", 0),
+        ("q=0120", 1),
+        ("by=alice", 50),
+        ("by=bob", 0),
+        ("node=n2", 0),
+    ] {
         assert_eq!(row_keys(&orders_with(query, &lines)).len(), count, "{query}");
     }
     assert!(search("after=1a2b-3c4d-5e6f", &lines, |search| search.to_csv_chunk()).is_none());
+}
+
+#[test]
+fn rollout_with_a_stopped_wave_is_not_done() {
+    let mut lines = with_unique_codes([DraftState::Done, DraftState::Done, DraftState::Stopped].map(draft_line));
+    let rollout = lines[2].code.clone();
+    for (line, number) in lines.iter_mut().zip([3, 2, 1]) {
+        line.wave = Some(WaveView { rollout: rollout.clone(), number, of: 3, state: WaveState::Started, why: None });
+    }
+    assert!(orders(&lines).contains("\">stopped</span>") && !orders(&lines).contains("tag ok"));
+    assert!(row_keys(&orders_with("state=done", &lines)).is_empty());
 }
 
 #[test]
@@ -204,15 +177,14 @@ fn export_is_paged_and_escapes_formulas() {
         search(first.next.unwrap().strip_prefix("/export/orders?").unwrap(), &lines, |search| search.to_csv_chunk());
     let rest = rest.unwrap();
     assert_eq!((first.text.lines().count(), rest.text.lines().count(), rest.next), (51, 10, None));
-    let (wanted, names) = (audit_filter(""), names());
-    let mut part = AuditSearch::new(&wanted, &names, std::collections::BTreeMap::new()).with_export_limits();
-    assert!(order_entries("one", 1).into_iter().rev().all(|entry| part.collect_unless_full(entry)));
+    let acts = ["=1+1", "+1", "-1", "@a\n=b"].map(|script| script_act(script, 2)).to_vec();
+    let acts = acts_to_csv_chunk(&audit_filter(""), &ActsView { acts, before: None, last_sequence: 1 }).text;
+    assert!(
+        acts.matches("\r\n").count() == 5
+            && !["\n=", "\"=", "\"+", "\"-", "\"@"].iter().any(|start| acts.contains(start)),
+        "{acts}"
+    );
     expect_test::expect_file!["snapshots/export.txt"].assert_eq(
-        &format!(
-            "{}{}",
-            part.to_csv_chunk(None).text,
-            search("", &lines[..1], |search| search.to_csv_chunk()).unwrap().text
-        )
-        .replace('\r', ""),
+        &format!("{}{}", acts, search("", &lines[..1], |search| search.to_csv_chunk()).unwrap().text).replace('\r', ""),
     );
 }

@@ -187,8 +187,8 @@ fn owners() {
 
 #[test]
 fn audit() {
-    let (empty, refused) = (("empty", lists::audit(&[])), ("refused", lists::audit(&[refused_in_a_session()])));
-    let folded = ("an order", lists::audit(&lists::order_entries("one", 2)));
+    let (empty, refused) = (("empty", lists::audit(&[])), ("refused", lists::audit(&[lists::refused_act()])));
+    let folded = ("an order", lists::audit(&[lists::script_act("uptime", 2)]));
     expect_file!["snapshots/audit.txt"].assert_eq(&join_states(&[full_document("audit"), refused, folded, empty]));
 }
 

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use lucia_people::diagnosis::NextStep;
-use lucia_people::text::display;
 
 use super::*;
 
@@ -70,29 +69,6 @@ fn chart_line_at_maximum_is_not_clipped() {
     let text = render(&ServerPage::new(frame("/servers/{id}"), &facts)).unwrap();
     // The line is two units wide, half on each side of its points.
     assert!(text.contains("points=\"300.0,0.0 ") && text.contains("viewBox=\"-2 -2 304 64\""), "{text}");
-}
-
-#[test]
-fn audit_shows_names_and_descriptions_beside_codes() {
-    let node = node_line().node_id;
-    let (action, actor) = (AuditAction::OrderSettled, AuditActor::Node(node.clone()));
-    let order_refused = Some(OrderCode::KindForbidden);
-    let settled = AuditEntry { action, actor, node: Some(node.clone()), order_refused, ..audit_entry() };
-    let text = lists::audit(&[settled]);
-    let (what, why) = (action.describe(), display::describe_order_refusal(OrderCode::KindForbidden));
-    for words in [
-        "<td>n1 <",
-        &format!("title=\"intent-settled\">{what}<"),
-        &format!("/servers/{node}\">n1</a>"),
-        &format!("title=\"kind_forbidden\">refused: {why}<"),
-    ] {
-        assert!(text.contains(words), "{words}: {text}");
-    }
-    // A person is never shown by the journal's label.
-    let mut line = draft_line(DraftState::Drafted);
-    line.drafted_by = "owner:alice".parse().unwrap();
-    let orders = lists::orders(&[line]);
-    assert!(orders.contains("by alice<") && !orders.contains("owner:alice"), "{orders}");
 }
 
 #[test]

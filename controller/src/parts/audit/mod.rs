@@ -3,6 +3,7 @@
 //! The entry of a change commits with it. Entries that belong to no commit, such as refusals, wait in memory while they
 //! cannot be written, and no change is made meanwhile.
 
+mod index;
 mod refused_calls;
 mod requester;
 
@@ -29,12 +30,11 @@ use crate::refusal::Refusal;
 use crate::store::audited::Store;
 use refused_calls::RefusedCalls;
 
+pub(super) use index::ActIndex;
 pub use requester::Requester;
 
-/// Entries that a search reads at a time.
-const SEARCH_STEP: u64 = 500;
-/// Entries that a search may read while another long one is running.
-const SEARCH_SHORT: u64 = 2500;
+/// Entries that the index reads at a time, so that other readers of the database get their turn.
+const INDEX_STEP: usize = 2000;
 
 /// The audit log. No change is acknowledged before it is recorded.
 pub struct Audit {
@@ -45,8 +45,8 @@ pub struct Audit {
     refused_calls: Mutex<RefusedCalls>,
     /// The head of the chain as last reported to the worker.
     published_head: Mutex<PublishedHead>,
-    /// Held by the one long search that may run at a time.
-    searching: Mutex<()>,
+    /// Taken before any other lock.
+    index: Mutex<ActIndex>,
 }
 
 /// An action and its subject.
@@ -99,8 +99,8 @@ pub struct AuditLogSize {
 
 impl Audit {
     pub(super) fn new(clock: Arc<dyn Clock>, store: Arc<Store>, queue: Arc<OwnerQueue>) -> Self {
-        let (refused_calls, published_head, searching) = Default::default();
-        Self { clock, store, queue, refused_calls, published_head, searching }
+        let (refused_calls, published_head, index) = Default::default();
+        Self { clock, store, queue, refused_calls, published_head, index }
     }
 
     /// Makes a change, and records its author and result.
@@ -221,39 +221,21 @@ impl Audit {
         Ok(AuditView { entries, last_sequence: end.chain.entries, head: end.chain.head })
     }
 
-    /// Offers `keep_scanning` the entries below `before_sequence`, newest first, until it returns false or about `max_entries` were read.
-    /// Returns the `before_sequence` that continues the search, unless it reached the first entry.
+    /// Returns the log as acts.
     ///
     /// # Errors
-    /// `persistence_failed` if the audit cannot be read.
-    pub(crate) fn scan_backward(
-        &self,
-        before_sequence: u64,
-        max_entries: u64,
-        mut keep_scanning: impl FnMut(AuditEntry) -> bool,
-    ) -> Result<Option<u64>, Refusal> {
-        let start = before_sequence.saturating_sub(1).min(self.line_and_byte_counts().lines);
-        let (mut newest, mut permit) = (start, None);
-        while newest > 0 {
-            let read = start - newest;
-            if read >= SEARCH_SHORT {
-                permit = permit.or_else(|| self.searching.try_lock().ok());
+    /// `persistence_failed` if it cannot be read.
+    pub(super) fn current_index(&self) -> Result<std::sync::MutexGuard<'_, ActIndex>, Refusal> {
+        let (mut index, last) = (lock(&self.index), self.line_and_byte_counts().lines);
+        while index.last_sequence < last {
+            let entries = self.entries_after(index.last_sequence, INDEX_STEP)?.entries;
+            if entries.last().is_none_or(|entry| entry.sequence <= index.last_sequence) {
+                let message = "The audit log has a gap. Run: lucia-controller audit verify";
+                return Err(Refusal::new(lucia_proto::base::code::Code::PersistenceFailed, message));
             }
-            if read >= max_entries || (read >= SEARCH_SHORT && permit.is_none()) {
-                return Ok(Some(newest + 1));
-            }
-            let after = newest.saturating_sub(SEARCH_STEP);
-            for entry in
-                self.entries_after(after, usize::try_from(newest - after).unwrap_or(0))?.entries.into_iter().rev()
-            {
-                let number = entry.sequence;
-                if !keep_scanning(entry) {
-                    return Ok(Some(number + 1));
-                }
-            }
-            newest = after;
+            entries.iter().for_each(|entry| index.add(entry));
         }
-        Ok(None)
+        Ok(index)
     }
 
     fn publish_head_if_changed(&self) -> Result<(), Refusal> {
@@ -291,32 +273,6 @@ mod tests {
     use crate::parts::tests::bench::World;
     use crate::parts::tests::owners::{order_world, publish_roster};
     use lucia_proto::base::limits::AUDIT_HEAD_INTERVAL;
-
-    #[test]
-    fn search_is_bounded_and_resumes_without_gaps() {
-        let world = World::new();
-        let audit = &world.parts.audit;
-        for _ in 0..6 {
-            let entry = AuditEntry::new(world.parts.clock.now(), AuditActor::Operator(0), AuditAction::WindowClosed);
-            audit.append_entries(vec![entry; 550]).unwrap();
-        }
-        let last = audit.line_and_byte_counts().lines;
-        let (mut seen, mut before) = (Vec::new(), Some(u64::MAX));
-        while let Some(number) = before {
-            let known = seen.len();
-            let take = |entry: AuditEntry| {
-                seen.push(entry.sequence);
-                true
-            };
-            before = audit.scan_backward(number, 1000, take).unwrap();
-            assert!(seen.len() - known <= 1000);
-        }
-        assert_eq!(seen, (1..=last).rev().collect::<Vec<_>>());
-        assert_eq!(audit.scan_backward(100, u64::MAX, |entry| entry.sequence > 7).unwrap(), Some(8));
-        assert_eq!(audit.scan_backward(u64::MAX, u64::MAX, |_| true).unwrap(), None);
-        let _other = lock(&audit.searching);
-        assert_eq!(audit.scan_backward(u64::MAX, u64::MAX, |_| true).unwrap(), Some(last - SEARCH_SHORT + 1));
-    }
 
     #[test]
     fn audit_head_is_published_at_start_and_after_changes() {

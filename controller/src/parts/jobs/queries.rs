@@ -77,7 +77,13 @@ impl Jobs {
             None => {}
             Some(WaitReason::OldAgent) => return Err(query_refusal(kind, QueryRefusal::Unknown)),
             Some(WaitReason::Frozen) => return Err(query_refusal(kind, QueryRefusal::Frozen)),
-            Some(WaitReason::Offline | WaitReason::Unsigned | WaitReason::Stopped | WaitReason::Wave) => {
+            Some(
+                WaitReason::Offline
+                | WaitReason::Unsigned
+                | WaitReason::Stopped
+                | WaitReason::Obstacle
+                | WaitReason::Wave,
+            ) => {
                 return Err(Refusal::new(
                     Code::NodeUnreachable,
                     format!("The node is offline. See luciactl why {node}"),

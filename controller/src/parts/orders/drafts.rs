@@ -7,11 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use lucia_daemon::random;
+use lucia_people::api::acts::{Act, ActOnNode};
+use lucia_people::api::audit::AuditedOrder;
 use lucia_people::api::audit::{AuditActor, AuditEntry, AuditVia};
 use lucia_people::api::order_state::DraftState;
 use lucia_people::api::owner_api::{
     DraftForm, DraftLine, DraftView, DraftsView, RemovedNode, StageOnNode, StateOrder, StateOrdersView,
 };
+use lucia_people::text::job_text::script_headline;
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::bounded::Label;
 use lucia_proto::base::challenge::Nonce;
@@ -359,6 +362,15 @@ impl Orders {
         lock(&self.book).all().filter_map(headline).collect()
     }
 
+    /// Returns the text of each script. Only owners may see them.
+    pub(crate) fn script_texts(&self) -> BTreeMap<OrderId, String> {
+        let text = |entry: &TrackedOrder| match &entry.body {
+            Body::Exec(exec) => Some((entry.id, exec.script.as_str().to_owned())),
+            _ => None,
+        };
+        lock(&self.book).all().filter_map(text).collect()
+    }
+
     /// Counts the drafts that lack this owner's signature. The waves of a rollout count once.
     pub(crate) fn count_drafts_to_sign(&self, owner: &OwnerId) -> usize {
         let (orders, now) = (lock(&self.book), self.clock.now());
@@ -408,7 +420,13 @@ impl Orders {
                 owner: entry.head.owner.clone(),
                 signers: signers(&entry.row),
                 state: entry.state_from(&stages, now),
-                stages: shown.map(|&(node, stage)| StageOnNode { node_id: node.clone(), stage }).collect(),
+                stages: shown
+                    .map(|&(node, stage)| StageOnNode {
+                        node_id: node.clone(),
+                        stage,
+                        reason: self.state_problem(entry, node, stage),
+                    })
+                    .collect(),
                 gone: self.removed_target_details(entry),
                 handed_out: self.may_have_been_delivered(entry, now),
                 at: entry.row.at,
@@ -457,9 +475,26 @@ impl Orders {
             .ok_or_else(|| order_not_found_refusal(code))
     }
 
-    /// The kind of every order that is still listed.
-    pub(crate) fn kinds_by_order(&self) -> BTreeMap<OrderId, OrderKind> {
-        lock(&self.book).all().map(|entry| (entry.id, entry.kind())).collect()
+    /// Adds what the stored order says to its act. Returns whether it is still stored.
+    pub(in crate::parts) fn complete_act(&self, act: &mut Act) -> Result<bool, Refusal> {
+        let Some(id) = act.order_id else { return Ok(false) };
+        let (book, now) = (lock(&self.book), self.clock.now());
+        let Some(entry) = book.find_including_archive(&id.verification_code())?.filter(|entry| entry.id == id) else {
+            return Ok(false);
+        };
+        let stages = entry.node_stages(now, self);
+        let on_node = |(at, node): (usize, &NodeId)| ActOnNode {
+            node_id: node.clone(),
+            hostname: None,
+            stage: stages.get(at).map(|(_, stage)| *stage).filter(|_| entry.row.signed_at.is_some()),
+            exit_code: entry.job_summary(node).and_then(|summary| summary.exit_code),
+        };
+        act.nodes = entry.head.nodes.iter().enumerate().filter(|_| entry.kind().names_nodes()).map(on_node).collect();
+        (act.kind, act.about, act.state) =
+            (Some(entry.kind()), entry.body.summary(), Some(entry.state_from(&stages, now)));
+        act.is_stored = true;
+        act.script = if let Body::Exec(exec) = &entry.body { Some(exec.script.as_str().to_owned()) } else { None };
+        Ok(true)
     }
 
     /// Adds a signature to a draft. With enough signatures it becomes an order and goes to its executors.
@@ -490,6 +525,8 @@ impl Orders {
                 DraftState::Drafted | DraftState::NobodyLeft if existing.body.is_revocation() => {}
                 DraftState::Drafted if existing.all_targets_removed(|node| self.fleet.is_member(node)) => return Err(for_nobody()),
                 DraftState::Drafted | DraftState::Signed | DraftState::Queued | DraftState::Running => {}
+                // luciactl checks the date itself, and may have been uploading the order's files until now.
+                DraftState::Expired if !existing.is_expired(now) && existing.is_stale_draft(now) && !signature.is_by_passkey() => {}
                 DraftState::Expired => return Err(order_refusal(OrderCode::Expired, "the draft has expired")),
                 DraftState::Stopped if existing.wave_stop_reason().is_some() => return Err(Refusal::new(Code::OrderRefused, "The rollout has stopped. Start a new one.")),
                 DraftState::Done => return Err(order_refusal(OrderCode::AlreadyDone, "the order was carried out")),
@@ -514,7 +551,9 @@ impl Orders {
                 next.row.sequence = Some(last.map_or(0, u64::from) + 1);
             }
             // The submission has its own entry. This one records whose order it is.
-            let given = |actor| AuditEntry { order_id: Some(next.id), ..AuditEntry::new(now, actor, AuditAction::OrderGiven) };
+            let node_count = if next.involves_executor(Actor::Node) { next.head.nodes.len() } else { 0 };
+            let order = Some(AuditedOrder { kind: next.kind(), about: next.body.summary(), node_count: node_count.try_into().unwrap_or(u32::MAX) });
+            let given = |actor| AuditEntry { order_id: Some(next.id), order, ..AuditEntry::new(now, actor, AuditAction::OrderGiven) };
             self.audit.commit_with(signer.filter(|_| is_new).map(given).into_iter().collect(), || orders.save(next.clone()))?;
             if is_new {
                 tracing::info!(order = %next.id, kind = next.kind().as_str(), owner = %next.head.owner, "an order was signed");
@@ -612,18 +651,6 @@ fn draft_view(entry: &TrackedOrder) -> DraftView {
 
 pub(super) fn order_not_found_refusal(code: &VerificationCode) -> Refusal {
     Refusal::new(Code::DraftNotFound, format!("Unknown order {code}."))
-}
-
-/// Returns the first command, with an ellipsis unless that is all that the script does.
-fn script_headline(script: &str) -> String {
-    const CHARACTERS_MAX: usize = 60;
-    let is_routine = |line: &str| ["set -e", "set -eu", "set -eux", "set -euo pipefail"].contains(&line);
-    let mut commands =
-        script.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#') && !is_routine(line));
-    let first = commands.next().unwrap_or_default();
-    let shown: String = first.chars().take(CHARACTERS_MAX).collect();
-    let more = if shown.len() < first.len() || commands.next().is_some() { " …" } else { "" };
-    shown.replace('\t', " ") + more
 }
 
 fn matching_orders_newest_first(orders: &OrderBook, is_wanted: impl Fn(&&TrackedOrder) -> bool) -> Vec<&TrackedOrder> {

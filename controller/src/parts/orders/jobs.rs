@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use lucia_people::api::audit::{AuditActor, AuditEntry};
-use lucia_people::api::jobs::{AuditedJob, NodeProgress, ProgressView, WaitReason};
+use lucia_people::api::jobs::{AuditedJob, JobRetry, NodeProgress, ProgressView, WaitReason};
 use lucia_people::api::order_state::NodeStage;
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::bounded::Text;
@@ -35,6 +35,14 @@ impl TrackedOrder {
             && !self.is_unstarted_wave()
             && self.targets_node(node)
             && self.job_summary(node).is_none()
+    }
+
+    /// Whether it orders the same job as `earlier`, by whatever command or form.
+    fn repeats(&self, earlier: &Self) -> bool {
+        let signed = |order: &Self| Some((order.row.signed_at?, order.row.sequence));
+        (self.kind(), self.head.body_sha256) == (earlier.kind(), earlier.head.body_sha256)
+            && self.kind().can_retry()
+            && signed(earlier).is_some_and(|first| signed(self) > Some(first))
     }
 
     fn is_changed_by(&self, order: OrderId, note: &JobNote) -> bool {
@@ -115,9 +123,25 @@ impl Orders {
         let wave = self.wave_view(&book, &entry, now);
         // Without the book, a result could arrive and its node forget the job in between, which would read as lost.
         let stages = entry.node_stages(now, self);
-        let nodes = stages.iter().map(|(node, stage)| self.node_progress(&entry, node, *stage, now)).collect();
+        let repeats = Vec::from_iter(book.all().filter(|later| later.repeats(&entry)));
+        let on_node = |&(node, stage): &(&NodeId, NodeStage)| {
+            let needs_retry = stage.is_finished() && stage != NodeStage::Done;
+            let retry = needs_retry.then(|| self.best_retry(&repeats, node, now)).flatten();
+            NodeProgress { retry, ..self.node_progress(&entry, node, stage, now) }
+        };
+        let nodes = stages.iter().map(on_node).collect();
         let state = entry.state_from(&stages, now);
         Ok(ProgressView { server_time: now, version: 0, order: entry.id, kind: entry.kind(), state, nodes, wave })
+    }
+
+    /// Returns the order that has succeeded on the node, or else one that is open there, or else the latest.
+    fn best_retry(&self, repeats: &[&TrackedOrder], node: &NodeId, now: UnixTime) -> Option<JobRetry> {
+        let own = repeats.iter().filter(|order| order.targets_node(node));
+        let (order, stage) =
+            own.map(|order| (order, order.node_stage(node, now, self))).max_by_key(|(order, stage)| {
+                (*stage == NodeStage::Done, !stage.is_finished(), order.row.signed_at, order.row.sequence)
+            })?;
+        Some(JobRetry { code: order.id.verification_code(), stage })
     }
 
     /// Explains an order's stage on one node.
@@ -138,15 +162,17 @@ impl Orders {
             refused: refused.filter(|_| summary.is_none() && stage != NodeStage::Done),
             summary,
             has_result: false,
+            retry: None,
         }
     }
 
-    /// Says why a state has failed or a job is lost, where the node has sent no result.
+    /// Says why a state does not hold or a job is lost, where the node has sent no result.
     fn summary_without_result(&self, entry: &TrackedOrder, node: &NodeId, stage: NodeStage) -> Option<JobSummary> {
-        let accepted = entry.node_outcome(node).filter(|_| matches!(stage, NodeStage::Failed | NodeStage::Lost))?;
+        let is_amiss = matches!(stage, NodeStage::Failed | NodeStage::Lost | NodeStage::Waiting);
+        let accepted = entry.node_outcome(node).filter(|outcome| is_amiss && is_successful(outcome))?;
         let end = if stage == NodeStage::Lost { JobEnd::Lost } else { JobEnd::Done };
         let (reason, at) = match self.applied(entry, accepted) {
-            Applied::No(why) => (why, accepted.at),
+            Applied::No(why) | Applied::NotYet(why) => (why, accepted.at),
             _ if stage == NodeStage::Lost => {
                 ("the node accepted the job but never reported its end".to_owned(), entry.job_lost_deadline(accepted))
             }
@@ -167,5 +193,6 @@ impl Orders {
         of_node
             .or_else(|| entry.row.signed_at.is_none().then_some(WaitReason::Unsigned))
             .or_else(|| entry.is_unstarted_wave().then_some(WaitReason::Wave))
+            .or_else(|| self.state_problem(entry, node, stage).map(|_| WaitReason::Obstacle))
     }
 }

@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use lucia_people::api::order_state::{DraftState, NodeStage};
+use lucia_people::api::owner_api::STATE_DRAFT_LIFETIME;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::ORDER_LIFETIME_MAX;
 use lucia_proto::base::time::UnixTime;
@@ -42,6 +43,8 @@ pub(super) enum Applied {
     /// It has the state, or may still have the job.
     Yes,
     No(String),
+    /// It has the grant, and applies it as soon as this obstacle is gone.
+    NotYet(String),
     /// A later order ended the state before the node had reported on it.
     Replaced,
     /// The state expired before the node had reported on it.
@@ -119,6 +122,11 @@ impl TrackedOrder {
     pub(super) fn is_expired(&self, now: UnixTime) -> bool {
         self.not_after().is_some_and(|last| last < now)
             || (self.row.signed_at.is_none() && self.row.at.plus(ORDER_LIFETIME_MAX) < now)
+    }
+
+    /// Whether it is a state order without a signature, which luciactl would refuse for its date.
+    pub(super) fn is_stale_draft(&self, now: UnixTime) -> bool {
+        self.kind().is_state() && self.row.signatures.is_empty() && self.row.at.plus(STATE_DRAFT_LIFETIME) < now
     }
 
     pub(super) fn node_outcome(&self, node: &NodeId) -> Option<&Outcome> {
@@ -226,6 +234,7 @@ impl TrackedOrder {
                 (false, Applied::Yes) => NodeStage::Done,
                 (false, Applied::No(_)) => NodeStage::Failed,
                 (false, _) if !exists => NodeStage::Gone,
+                (false, Applied::NotYet(_)) => NodeStage::Waiting,
                 (false, Applied::Unknown) => NodeStage::Running,
                 (false, Applied::Replaced) => NodeStage::Replaced,
                 (false, Applied::Expired) => NodeStage::Expired,
@@ -309,7 +318,10 @@ impl TrackedOrder {
             return DraftState::Stopped;
         }
         if self.row.signed_at.is_none() {
-            return match (self.is_expired(now), of_nodes == Some(DraftState::NobodyLeft) && !self.removes_identity()) {
+            return match (
+                self.is_expired(now) || self.is_stale_draft(now),
+                of_nodes == Some(DraftState::NobodyLeft) && !self.removes_identity(),
+            ) {
                 (true, _) => DraftState::Expired,
                 // With one of two signatures it was never issued, and a client that builds on the last order must not
                 // think that it was.

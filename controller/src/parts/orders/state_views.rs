@@ -2,6 +2,7 @@
 
 use std::mem::discriminant;
 
+use lucia_people::api::order_state::NodeStage;
 use lucia_people::api::states::{NodeStates, StateCondition, StateLine, StatesView};
 use lucia_proto::base::bounded::Label;
 use lucia_proto::base::ids::NodeId;
@@ -46,7 +47,7 @@ impl NodeEvidence for &Orders {
         let lost = |why: &str| Applied::No(format!("{why}, so the job may have run"));
         match order.reported_change() {
             Some(change) => match (self.reported_verdict(order, change, accepted), order.row.verdicts.get(node)) {
-                (reported @ (Applied::Yes | Applied::No(_)), _) | (reported, None) => reported,
+                (reported @ (Applied::Yes | Applied::No(_) | Applied::NotYet(_)), _) | (reported, None) => reported,
                 (_, Some(StateVerdict::InPlace)) => Applied::Yes,
                 (_, Some(failed @ StateVerdict::Failed(_))) => Applied::No(failed.problem().to_owned()),
             },
@@ -124,6 +125,15 @@ impl Orders {
         lines
     }
 
+    /// Returns why a state order that the node has accepted is at this stage, if it does not hold there.
+    pub(super) fn state_problem(&self, order: &TrackedOrder, node: &NodeId, stage: NodeStage) -> Option<StateProblem> {
+        order.reported_change().filter(|_| matches!(stage, NodeStage::Waiting | NodeStage::Failed))?;
+        match self.applied(order, order.node_outcome(node).filter(|outcome| is_successful(outcome))?) {
+            Applied::No(why) | Applied::NotYet(why) => StateProblem::from_str_lossy(&why),
+            Applied::Yes | Applied::Unknown | Applied::Replaced | Applied::Expired => None,
+        }
+    }
+
     fn reported_verdict(&self, order: &TrackedOrder, change: &DatedChange, accepted: &Outcome) -> Applied {
         let node = &accepted.node_id;
         if !self.fleet.contains_node(node) {
@@ -185,7 +195,8 @@ impl Orders {
                 Applied::Yes => StateVerdict::InPlace,
                 // A restored controller may yet get the revocation that explains it.
                 Applied::No(why) if why == DROPPED && saved == Some(&StateVerdict::InPlace) => return None,
-                Applied::No(why) => StateVerdict::Failed(StateProblem::from_str_lossy(&why)),
+                // That is what remains if the grant ends before it was applied.
+                Applied::No(why) | Applied::NotYet(why) => StateVerdict::Failed(StateProblem::from_str_lossy(&why)),
                 Applied::Unknown | Applied::Replaced | Applied::Expired => return None,
             };
             (saved != Some(&verdict)).then(|| (accepted.node_id.clone(), verdict))

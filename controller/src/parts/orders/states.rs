@@ -442,7 +442,9 @@ impl NodeReports {
             remains.or_else(|| problem.as_ref().filter(|_| !was_confirmed).map(ToString::to_string))
         } else {
             match entries.iter().find(|status| order_of(status) == Some(change.order_id)) {
-                Some(status) => status.problem.as_ref().map(ToString::to_string),
+                Some(status) => {
+                    return status.problem.as_ref().map_or(Applied::Yes, |why| Applied::NotYet(why.to_string()));
+                }
                 None if change.is_expired(now.plus(EXPIRY_SKEW)) => return Applied::Expired,
                 None => Some(DROPPED.to_owned()),
             }

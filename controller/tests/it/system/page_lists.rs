@@ -17,9 +17,10 @@ use crate::sign_in::call_in_session;
 use crate::system::axe::{findings_now, load_axe};
 use crate::webdriver::Browser;
 
-/// The file that the export button of this document saves.
-fn exported(browser: &Browser, path: &str) -> String {
+/// The file that the export button of this document saves, after a search was typed and not applied.
+fn exported(browser: &Browser, path: &str, search: &str) -> String {
     browser.go(path);
+    browser.type_in("#q", search);
     browser
         .run("URL.createObjectURL = (blob) => { blob.text().then((text) => { window.saved = text; }); return '#'; }");
     browser.run("HTMLAnchorElement.prototype.click = () => {}");
@@ -63,7 +64,7 @@ fn audit_filter_export_and_token_removal_work() {
     browser.type_in("#main", "/signed-in\u{e007}");
     browser.until("the one match", |browser| browser.run(rows) == json!(["signed-in"]));
 
-    let saved = exported(&browser, "/audit?by=operator&q=window-opened");
+    let saved = exported(&browser, "/audit?by=operator", "window-opened");
     assert!(saved.lines().count() > 55 && saved.lines().skip(1).all(|line| line.contains("window-opened")), "{saved}");
     // More orders than one part holds.
     for number in 0..51 {
@@ -77,7 +78,7 @@ fn audit_filter_export_and_token_removal_work() {
             (PeopleCall::Sign.path_for(&draft.parse().unwrap().verification_code()), world.alice.sign(&draft));
         assert_eq!(site.operator_call("POST", &path, &json::to_string(&signature).unwrap()).status, 200);
     }
-    assert_eq!(exported(&browser, "/orders?q=restart").lines().count(), 52);
+    assert_eq!(exported(&browser, "/orders", "restart").lines().count(), 52);
 
     browser.go("/account");
     browser.run("window.confirm = () => true");

@@ -151,6 +151,8 @@ pub struct AuditEntry {
     /// The order concerned.
     #[serde(rename = "intent")]
     pub order_id: Option<OrderId>,
+    /// With `order-given`: what the order is.
+    pub order: Option<AuditedOrder>,
     /// Why the controller refused it; absent on success.
     pub refused: Option<Code>,
     /// Why the node or worker refused the order; absent on success.
@@ -176,6 +178,20 @@ pub struct AuditEntry {
     pub prev: Digest,
 }
 
+/// What the log says of an order, which it outlasts.
+#[serde_with::skip_serializing_none]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct AuditedOrder {
+    /// Its kind.
+    pub kind: lucia_proto::orders::OrderKind,
+    /// Its summary, as in the list of orders.
+    pub about: Option<lucia_proto::base::bounded::Label>,
+    /// How many nodes must report on it.
+    pub node_count: u32,
+}
+
 impl AuditEntry {
     /// Creates an entry with only the required fields. The log assigns its sequence number and its place in the chain.
     #[must_use]
@@ -190,6 +206,7 @@ impl AuditEntry {
             action,
             node: None,
             order_id: None,
+            order: None,
             refused: None,
             order_refused: None,
             token: None,
@@ -235,13 +252,10 @@ pub struct AuditView {
     pub head: Digest,
 }
 
-/// Returns the format that brought this action, unless that is the first.
-const fn later_format(action: AuditAction) -> Option<u64> {
-    if matches!(action, AuditAction::EncryptionKeyAdded | AuditAction::Blocked | AuditAction::Unblocked) {
-        Some(2)
-    } else {
-        None
-    }
+/// Returns the format that this entry needs, unless that is the first.
+fn later_format(entry: &AuditEntry) -> Option<u64> {
+    let later_actions = [AuditAction::EncryptionKeyAdded, AuditAction::Blocked, AuditAction::Unblocked];
+    (later_actions.contains(&entry.action) || entry.order.is_some()).then_some(2)
 }
 
 /// Lines are canonical, so the number has only one spelling.
@@ -270,7 +284,7 @@ impl AuditView {
 /// [`AuditError::TooLong`]. The chain is left unchanged.
 pub fn append_entry(chain: &mut AuditChain, entry: AuditEntry) -> Result<String, AuditError> {
     let sequence = chain.entries.saturating_add(1);
-    let entry = AuditEntry { schema_version: later_format(entry.action), sequence, prev: chain.head, ..entry };
+    let entry = AuditEntry { schema_version: later_format(&entry), sequence, prev: chain.head, ..entry };
     let line = entry.to_line().map_err(|_| AuditError::TooLong)?;
     if line.len() > AUDIT_LINE_MAX {
         return Err(AuditError::TooLong);

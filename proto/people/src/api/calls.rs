@@ -23,8 +23,8 @@ use serde::{Deserialize, Serialize};
 use crate::api::read_only::{ReadOnlyForm, ReadOnlyView, ReadScope};
 use crate::api::token::TokenScope;
 use crate::api::{
-    agents, alerts, announcements, audit, connector, encryption_keys, history, host_api, jobs, join_tokens, labels,
-    owner_api, scripts, sign_in, stacks, states, token, updates, uploads, waves,
+    acts, agents, alerts, announcements, audit, connector, encryption_keys, history, host_api, jobs, join_tokens,
+    labels, owner_api, scripts, sign_in, stacks, states, token, updates, uploads, waves,
 };
 
 /// Who may make a call.
@@ -337,6 +337,8 @@ calls! {
     RemoveToken: "DELETE" "/api/host/tokens/{code}", Access::change_own_data(AuditAction::TokenRemoved, Session), 0, () => token::TokensView, [Code::TokenNotFound, Code::PersistenceFailed];
     /// Returns the audit log, at most 500 lines per response. Continue with `?after=N`.
     Audit: "GET" "/api/host/audit" ? [QueryParam::AfterNumber, QueryParam::Limit(AUDIT_PER_ANSWER_MAX, 100)], Access::viewer_read(Some(Scope::Audit)), 0, () => audit::AuditView, [Code::InvalidOnboardingRequest, Code::PersistenceFailed];
+    /// Searches the audit log for acts, newest first. An order is one act, with its result on each node.
+    Acts: "GET" "/api/host/audit/acts" ? [QueryParam::Text("q", "Words that must all occur, in any case."), QueryParam::Text("by", "A person or token, or operator, worker, controller or node."), QueryParam::Text("node", "A hostname, or at least 8 digits of an id."), QueryParam::Text("state", "A state of orders, such as failed."), QueryParam::Text("since", "A day or a time."), QueryParam::Text("until", "A day or a time."), QueryParam::Text("before", "The member of that name in the last response."), QueryParam::AfterNumber, QueryParam::Limit(AUDIT_PER_ANSWER_MAX, 100)], Access::viewer_read(Some(Scope::Audit)), 0, () => acts::ActsView, [Code::InvalidOnboardingRequest, Code::PersistenceFailed];
     /// Streams changes to nodes, and new events, as Server-Sent Events.
     Stream: "GET" "/api/host/stream", Access::viewer_read(None).with_read_only_rule(Never), 0, () => EventStream as Delivery::Events;
 }
@@ -403,6 +405,7 @@ mod tests {
                 | QueryParam::AfterCode
                 | QueryParam::Limit(..)
                 | QueryParam::Nonce
+                | QueryParam::Text(..)
                 | QueryParam::Known => None,
             });
             assert_eq!(

@@ -69,6 +69,18 @@ pub struct NodeProgress {
     pub summary: Option<JobSummary>,
     /// Whether the call `JobResult` has its result.
     pub has_result: bool,
+    /// If the job has not succeeded: the later order that gives this node the same job.
+    pub retry: Option<JobRetry>,
+}
+
+/// A later order with the same job.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+pub struct JobRetry {
+    /// Its code.
+    pub code: lucia_proto::pki::key::VerificationCode,
+    /// Its stage on this node.
+    pub stage: NodeStage,
 }
 
 /// Why an order has not reached a node.
@@ -88,6 +100,8 @@ pub enum WaitReason {
     Stopped,
     /// Its wave has not started.
     Wave,
+    /// The node has accepted the state, and cannot apply it yet. The summary says why.
+    Obstacle,
 }
 
 impl WaitReason {
@@ -97,6 +111,7 @@ impl WaitReason {
         match self {
             Self::Unsigned => "the order needs a signature",
             Self::Wave => "its wave has not started",
+            Self::Obstacle => "it takes effect as soon as the node can apply it",
             Self::Offline => "the node is offline",
             Self::OldAgent => "the agent is too old for this order; update lucia-node-agent on the node",
             Self::Stopped => "the script is withheld because the node did not accept its stop",

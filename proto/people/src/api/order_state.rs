@@ -4,6 +4,9 @@ use lucia_proto::node::results::{JobEnd, JobSummary};
 use lucia_proto::orders::OrderCode;
 use serde::{Deserialize, Serialize};
 
+/// The maximum number of nodes named in one sentence; the rest are counted.
+pub(crate) const NAMED_NODES_MAX: usize = 4;
+
 /// An order's stage on one node. Every view of an order shows this, or is derived from it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
@@ -13,7 +16,7 @@ pub enum NodeStage {
     Running,
     /// The node has accepted the job, which waits for its turn.
     Queued,
-    /// The node has not accepted it yet.
+    /// The node has not accepted it yet, or cannot apply it until something there changes.
     Waiting,
     /// The job exited with a code other than 0, or the node reports that the state does not hold.
     Failed,
@@ -124,6 +127,14 @@ impl NodeStage {
         !matches!(self.verdict(), JobVerdict::Pending)
     }
 
+    /// Names the first few nodes that share a stage, and counts the others: `failed: web-1, web-2`.
+    pub(crate) fn describe_group(stage: Option<Self>, mut names: Vec<String>) -> String {
+        let more = names.drain(NAMED_NODES_MAX.min(names.len())..).count();
+        let more = if more == 0 { String::new() } else { format!(" and {more} more") };
+        let stage = stage.map(|stage| format!("{}: ", stage.label())).unwrap_or_default();
+        format!("{stage}{}{more}", names.join(", "))
+    }
+
     /// Returns the state of an order with these stages: open until it has ended everywhere, and then the worst.
     #[must_use]
     pub fn order_state(stages: impl IntoIterator<Item = Self>) -> Option<DraftState> {
@@ -163,6 +174,29 @@ pub enum DraftState {
 }
 
 impl DraftState {
+    /// Every state, with its name in filters.
+    pub const NAMES: [(&str, Self); 12] = [
+        ("drafted", Self::Drafted),
+        ("signed", Self::Signed),
+        ("queued", Self::Queued),
+        ("running", Self::Running),
+        ("failed", Self::Failed),
+        ("lost", Self::Lost),
+        ("refused", Self::Refused),
+        ("stopped", Self::Stopped),
+        ("expired", Self::Expired),
+        ("replaced", Self::Replaced),
+        ("done", Self::Done),
+        ("nobody-left", Self::NobodyLeft),
+    ];
+
+    /// Ranks a wave in this state. The lowest stands for its rollout: the first that is open, and then the worst.
+    #[must_use]
+    pub fn rank_as_wave(self, number: u32) -> (Option<usize>, u32) {
+        let badness = Self::NAMES.iter().position(|(_, state)| *state == self).filter(|_| self.is_finished());
+        (badness, if self == Self::Done { u32::MAX - number } else { number })
+    }
+
     /// Returns whether enough owners signed it, so that it is or will be in force wherever it was not refused.
     #[must_use]
     pub const fn has_enough_signatures(self) -> bool {

@@ -13,7 +13,10 @@ use lucia_proto::pki::bundle::SignedBundle;
 use lucia_proto::pki::key::VerificationCode;
 use lucia_proto::register::SignedRegister;
 
-pub use drafts::{DraftForm, DraftLine, DraftView, DraftsView, RemovedNode, StageOnNode, StateOrder, StateOrdersView};
+pub use drafts::{
+    DraftForm, DraftLine, DraftView, DraftsView, RemovedNode, STATE_DRAFT_LIFETIME, StageOnNode, StateOrder,
+    StateOrdersView,
+};
 
 /// Response of `Apply`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use crate::api::jobs::{NodeProgress, ProgressView};
-use crate::api::order_state::{JobVerdict, NodeStage};
+use crate::api::order_state::{DraftState, JobVerdict, NodeStage};
 pub use crate::api::wave_view::{WaveState, WaveView};
 
 /// The maximum number of waves in a rollout, unless its nodes need more orders than that.
@@ -241,15 +241,25 @@ pub struct RolloutRetry<'a> {
 }
 
 impl RolloutView {
-    /// Returns what is left to do once the rollout has stopped or ended. Excludes removed nodes and those that may
-    /// still run it.
+    /// Returns its state as a whole.
+    #[must_use]
+    pub fn state(&self) -> Option<DraftState> {
+        (1..).zip(&self.waves).min_by_key(|(number, wave)| wave.state.rank_as_wave(*number)).map(|(_, wave)| wave.state)
+    }
+
+    /// Returns what is left to do once the rollout has stopped or ended. Excludes removed nodes, those that may
+    /// still run it, and those on which a retry has succeeded or is open.
     #[must_use]
     pub fn retry_plan(&self) -> Option<RolloutRetry<'_>> {
         let all = || self.waves.iter().flat_map(|wave| &wave.nodes);
         let is_finished =
             all().any(|node| node.stage == NodeStage::Skipped) || all().all(|node| node.stage.is_finished());
         let is_left = |node: &&NodeProgress| match node.stage.verdict() {
-            JobVerdict::Failed | JobVerdict::NotDone => !node.removed && node.hostname.is_some(),
+            JobVerdict::Failed | JobVerdict::NotDone => {
+                let has_ended_badly = |stage: NodeStage| stage.is_finished() && stage != NodeStage::Done;
+                let is_retried = node.retry.as_ref().is_some_and(|retry| !has_ended_badly(retry.stage));
+                !node.removed && node.hostname.is_some() && !is_retried
+            }
             JobVerdict::Succeeded | JobVerdict::Pending => false,
         };
         let nodes: Vec<_> = all().filter(is_left).collect();

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use lucia_proto::base::text::{escape, format_bytes, format_duration};
+use lucia_proto::base::text::{escape, format_bytes, format_duration, pluralize};
 use lucia_proto::node::results::JobSummary;
 use lucia_proto::orders::OrderCode;
 
@@ -42,9 +42,9 @@ impl ProgressView {
             let hint = describe_refusal_fix(code, self.kind, &self.order.verification_code());
             format!("{}; {hint}", describe_order_refusal(code))
         };
-        match (&node.summary, node.waiting, node.refused) {
+        let own = match (&node.summary, node.waiting, node.refused) {
+            (_, Some(reason), _) => reason.describe().to_owned(),
             (Some(summary), ..) => describe_job_end(summary),
-            (None, Some(reason), _) => reason.describe().to_owned(),
             (None, None, Some(OrderCode::NotPossible)) if self.kind.is_job() => {
                 "the node's job queue is full; try again when some of its jobs have ended".to_owned()
             }
@@ -55,8 +55,23 @@ impl ProgressView {
             }
             (None, None, Some(code)) => refusal(code),
             (None, None, None) => String::new(),
-        }
+        };
+        let retry = node.retry.iter().map(|retry| format!("retried in {}: {}", retry.code, retry.stage.label()));
+        Some(own).filter(|own| !own.is_empty()).into_iter().chain(retry).collect::<Vec<_>>().join("; ")
     }
+}
+
+/// Returns the first command, with an ellipsis unless that is all that the script does.
+#[must_use]
+pub fn script_headline(script: &str) -> String {
+    const CHARACTERS_MAX: usize = 60;
+    let is_routine = |line: &str| ["set -e", "set -eu", "set -eux", "set -euo pipefail"].contains(&line);
+    let mut commands =
+        script.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#') && !is_routine(line));
+    let first = commands.next().unwrap_or_default();
+    let shown: String = first.chars().take(CHARACTERS_MAX).collect();
+    let more = if shown.len() < first.len() || commands.next().is_some() { " …" } else { "" };
+    shown.replace('\t', " ") + more
 }
 
 fn describe_job_end(summary: &JobSummary) -> String {
@@ -75,16 +90,15 @@ fn describe_job_end(summary: &JobSummary) -> String {
 }
 
 impl AuditEntry {
-    /// Describes the entry's job, saved script, file, mute or query.
+    /// Describes the entry's saved script, file, mute, query or count of refusals.
     #[must_use]
     pub fn describe_subject(&self) -> Option<String> {
-        let job =
-            self.job.map(|job| job.exit_code.map_or_else(|| job.end.to_string(), |code| format!("exit code {code}")));
+        let more = self.more.map(|more| format!("{} that minute", pluralize(more, "more call")));
         let script =
             self.script.as_ref().map(|script| format!("script {} ({:.8})", script.name, script.sha256.to_string()));
         let log = self.log.as_ref().map(|log| format!("logs of {log}"));
         let file = self.file.map(|sha256| format!("file {:.12}", sha256.to_string()));
         let until = self.until.map(|until| format!("until {until}"));
-        job.or(script).or(file).or(until).or(log).or_else(|| self.ask.map(|query| query.as_str().to_owned()))
+        more.or(script).or(file).or(until).or(log).or_else(|| self.ask.map(|query| query.as_str().to_owned()))
     }
 }

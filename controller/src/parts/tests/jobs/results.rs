@@ -313,7 +313,7 @@ fn archived_job_retains_results_and_accepts_late_ones() {
     let add = |()| refusal_code(story.world.parts.orders.add_draft(story.draft(OrderKind::Exec, &[&story.node]), ROOT));
     assert_eq!([(); 2].map(add), [None; 2]);
     assert_eq!(
-        [running, ended, silent].map(|order| story.world.parts.orders.kinds_by_order().contains_key(&order)),
+        [running, ended, silent].map(|order| !story.world.parts.orders.list_matching(|id, _| *id == order).is_empty()),
         [true, false, false]
     );
     assert_eq!([(); 2].map(add), [None, Some(Code::RegistryFull)]);

@@ -10,7 +10,7 @@ use super::*;
 const AT_ONCE: WaveRules = WaveRules { pause_seconds: 0, stop_after: 1, all_at_once: false };
 
 impl JobFixture {
-    fn add_nodes(&self, count: u8) -> Vec<Machine> {
+    pub(super) fn add_nodes(&self, count: u8) -> Vec<Machine> {
         let nodes: Vec<_> = (10..10 + count).map(|number| self.world.node(number)).collect();
         self.nodes_offered_an_order(&nodes);
         self.world.parts.flush();
@@ -18,7 +18,7 @@ impl JobFixture {
     }
 
     /// Ticks, and returns which of these nodes then get an order with a heartbeat.
-    fn nodes_offered_an_order(&self, nodes: &[Machine]) -> Vec<usize> {
+    pub(super) fn nodes_offered_an_order(&self, nodes: &[Machine]) -> Vec<usize> {
         self.world.parts.tick();
         self.world.advance(1);
         let gets = |node| {
@@ -54,7 +54,7 @@ impl JobFixture {
         Ok(self.world.parts.jobs.rollout_view(&code)?.waves.iter().map(|wave| wave.order).collect())
     }
 
-    fn sign(&self, order: &OrderId) -> Result<(), Refusal> {
+    pub(super) fn sign(&self, order: &OrderId) -> Result<(), Refusal> {
         let (orders, code) = (&self.world.parts.orders, order.verification_code());
         orders.add_signature_and_dispatch(&code, self.fleet.alice.sign(&orders.get_draft(&code)?.draft), ROOT).map(drop)
     }

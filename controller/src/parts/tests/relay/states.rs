@@ -79,12 +79,14 @@ fn views_show_the_report_and_mark_each_difference() {
     for (entries, condition, want) in [
         (vec![], Missing, NodeStage::Failed),
         (vec![StateStatus { origin: None, ..status.clone() }], Unexplained, NodeStage::Failed),
-        (vec![StateStatus { problem: "no account".parse().ok(), ..status.clone() }], Skipped, NodeStage::Failed),
+        (vec![StateStatus { problem: "no account".parse().ok(), ..status.clone() }], Skipped, NodeStage::Waiting),
         (vec![status], Installed, NodeStage::Done),
     ] {
         assert_eq!(report_states(&world, &node, &fleet, &entries), None, "a grant is never sent twice");
         assert_eq!((conditions(&world), stage(&world)), (vec![condition], want));
-        assert_eq!(order_line(&world, id).state.label(), want.label());
+        let progress = world.parts.jobs.order_progress(&id.verification_code()).unwrap();
+        assert_eq!(Some(progress.state), NodeStage::order_state([want]));
+        assert_eq!(progress.nodes[0].reported_end_reason().as_deref() == Some("no account"), condition == Skipped);
         assert_eq!(findings(&world, &node), usize::from(condition != Installed));
     }
     world.parts.tick();
@@ -301,7 +303,7 @@ fn revocation_that_a_node_cannot_apply_stays_in_view() {
 fn last_verdict_outlasts_the_key_and_the_node() {
     for (problem, reports, expected) in [
         (None, true, [NodeStage::Done; 3]),
-        (Some("no account"), true, [NodeStage::Failed; 3]),
+        (Some("no account"), true, [NodeStage::Waiting, NodeStage::Failed, NodeStage::Failed]),
         (None, false, [NodeStage::Running, NodeStage::Replaced, NodeStage::Gone]),
     ] {
         let (world, fleet, node) = world_with_owners();

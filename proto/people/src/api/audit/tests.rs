@@ -112,8 +112,13 @@ fn the_golden_lines_never_change() {
 fn first_format_gains_no_action_or_member() {
     let message = serde_json::from_str::<AuditEntry>(r#"{"later":0}"#).unwrap_err().to_string();
     let members = message.split('`').skip(3).step_by(2);
-    let names = AuditAction::ALL.iter().filter(|action| later_format(**action).is_none());
-    let names = names.map(|action| action.audit_name()).chain([""]).chain(members.filter(|it| *it != "schemaVersion"));
+    let names = AuditAction::ALL
+        .iter()
+        .filter(|action| later_format(&AuditEntry::new(UnixTime::EPOCH, AuditActor::Worker, **action)).is_none());
+    let names = names
+        .map(|action| action.audit_name())
+        .chain([""])
+        .chain(members.filter(|it| !["schemaVersion", "order"].contains(it)));
     expect_test::expect_file!["snapshots/format-1.txt"]
         .assert_eq(&names.map(|name| format!("{name}\n")).collect::<String>());
 }

@@ -14,12 +14,12 @@ use lucia_proto::orders::{Actor, Draft, OrderId, OrderKind, OrderSignature};
 use lucia_proto::owners::owner::OwnerId;
 use lucia_proto::pki::key::VerificationCode;
 
-use crate::api::order_state::{DraftState, NodeStage};
+use crate::api::order_state::{DraftState, NAMED_NODES_MAX, NodeStage};
 use crate::api::wave_view::WaveView;
 use crate::text::name_order::natural_sort_key;
 
-/// The maximum number of nodes named in one sentence; the rest are counted.
-const NAMED_NODES_MAX: usize = 4;
+/// How long after its date a state order may get its first signature. An older revocation could lose to a recent grant.
+pub const STATE_DRAFT_LIFETIME: std::time::Duration = std::time::Duration::from_secs(15 * 60);
 
 /// Describes an order to draft for the caller. The controller adds fleet, owner, time and nonce. The draft is unsigned.
 #[serde_with::skip_serializing_none]
@@ -86,6 +86,9 @@ pub struct StageOnNode {
     pub node_id: NodeId,
     /// The stage.
     pub stage: NodeStage,
+    /// Why a state that the node has accepted does not hold there.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<lucia_proto::orders::status::StateProblem>,
 }
 
 /// A node that an order names and that has been removed.
@@ -185,11 +188,7 @@ impl DraftLine {
         let mut nodes: Vec<_> = self.stages.iter().map(|one| (one.stage, node_name(&one.node_id))).collect();
         nodes.sort_by_cached_key(|(_, name)| natural_sort_key(name));
         nodes.into_iter().for_each(|(stage, name)| names.entry(stage).or_default().push(name));
-        let describe = |(stage, mut names): (NodeStage, Vec<String>)| {
-            let more = names.drain(NAMED_NODES_MAX.min(names.len())..).count();
-            let more = if more == 0 { String::new() } else { format!(" and {more} more") };
-            format!("{}: {}{more}", stage.label(), names.join(", "))
-        };
+        let describe = |(stage, names)| NodeStage::describe_group(Some(stage), names);
         (!names.is_empty()).then(|| names.into_iter().map(describe).collect::<Vec<_>>().join("; "))
     }
 
@@ -204,6 +203,9 @@ impl DraftLine {
     pub fn describe_next_step(&self) -> Option<&'static str> {
         if self.state != DraftState::Signed || self.wave.as_ref().is_some_and(|wave| wave.why.is_some()) {
             return None;
+        }
+        if self.stages.iter().any(|one| one.stage == NodeStage::Waiting && one.reason.is_some()) {
+            return Some("A node has it, and applies it as soon as it can. Its result says what is in the way.");
         }
         let actors = self.kind.executors();
         Some(match (actors.contains(&Actor::Worker), self.outcomes.is_empty(), actors.contains(&Actor::Node)) {
@@ -331,6 +333,7 @@ mod tests {
         };
         let describe = |kind, outcomes: &[(&str, &str)], stages: &[NodeStage]| {
             let on_node = |(stage, id): (&NodeStage, char)| StageOnNode {
+                reason: None,
                 node_id: id.to_string().repeat(32).parse().unwrap(),
                 stage: *stage,
             };
