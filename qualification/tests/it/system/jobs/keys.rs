@@ -274,9 +274,9 @@ fn removed_node_refuses_its_keys_after_a_power_cut() {
 
 /// From the next start of these units. Containers share the machine's clock.
 fn set_clocks_a_month_ahead(machine: &Node, units: &str) {
-    ok(machine.copy_tools("usr/lib/*-linux-gnu/faketime"));
-    let settings =
-        "LD_PRELOAD=$(echo /usr/lib/*/faketime/libfaketimeMT.so.1) FAKETIME=+31d FAKETIME_DONT_FAKE_MONOTONIC=1";
+    let library = format!("target/tools/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1", std::env::consts::ARCH);
+    ok(std::fs::copy(lucia_qualification::workspace().join(library), machine.root().join("usr/lib/faketime.so")));
+    let settings = "LD_PRELOAD=/usr/lib/faketime.so FAKETIME=+31d FAKETIME_DONT_FAKE_MONOTONIC=1";
     for unit in units.split(' ') {
         let dir = format!("/etc/systemd/system/{unit}.service.d");
         sh(machine, &format!("mkdir -p {dir} && echo \"[Service]\nEnvironment={settings}\" >{dir}/month.conf"));

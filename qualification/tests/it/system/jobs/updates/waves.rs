@@ -54,7 +54,8 @@ fn rollout_stops_after_the_wave_with_a_failure() {
 #[test]
 fn stopped_waves_of_a_stack_are_canceled_on_their_nodes() {
     after_the_readme("stack-cancel", Suite::Trixie, 3, |_, fleet| {
-        let run = |line: &str| ok(ok(fleet.as_owner(line)).finish());
+        // The terminal wraps long lines.
+        let run = |line: &str| ok(ok(fleet.as_owner(line)).finish()).split_whitespace().collect::<Vec<_>>().join(" ");
         // Without Compose, the first wave fails.
         for (name, server) in &fleet.servers {
             lucia_qualification::docker::install(server).unwrap();
@@ -65,7 +66,7 @@ fn stopped_waves_of_a_stack_are_canceled_on_their_nodes() {
         }
         sh(&fleet.laptop, "mkdir /srv/shop; echo 'services: {web: {image: localhost/app}}' >/srv/shop/compose.yaml");
         let shown = run("luciactl stack deploy /srv/shop --all --first 1 --then 1 --yes; test $? = 1");
-        let (_, advice) = shown.rsplit_once("refuse it: ").unwrap();
+        let (_, advice) = shown.rsplit_once("refuse it: ").expect(&shown);
         let cancel = advice.split_whitespace().take(4).collect::<Vec<_>>().join(" ");
         assert_eq!(run(&cancel).matches("(cancel)").count(), 2);
         for name in ["web-2", "web-3"] {
@@ -79,7 +80,7 @@ fn stopped_waves_of_a_stack_are_canceled_on_their_nodes() {
         // One order, for a node that is off.
         sh(&fleet.servers["web-3"], "systemctl stop lucia-node-agent");
         let shown = run("luciactl stack deploy /srv/shop web-3 --yes --no-wait");
-        let code = shown.rsplit_once("orders result ").unwrap().1.split_whitespace().next().unwrap();
+        let code = shown.rsplit_once("orders result ").expect(&shown).1.split_whitespace().next().unwrap();
         assert_eq!(run(&format!("luciactl orders cancel {code}")).matches("(cancel)").count(), 1);
         sh(&fleet.servers["web-3"], "systemctl start lucia-node-agent");
         eventually(&fleet.site, &format!("luciactl orders list | grep ^{code} | grep replaced"));
