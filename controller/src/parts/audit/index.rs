@@ -142,7 +142,10 @@ impl ActIndex {
         }
         if matches!(entry.action, AuditAction::OrderSigned | AuditAction::OrderGiven) {
             let mut common = Act::clone(&act.common);
-            if common.actor != entry.actor && !common.signers.contains(&entry.actor) {
+            if common.actor == entry.actor {
+                // A later wave's first entry is `order-given`, which has no address.
+                (common.from, common.via) = (common.from.or(entry.from), common.via.or(entry.via));
+            } else if !common.signers.contains(&entry.actor) {
                 common.signers.push(entry.actor.clone());
             }
             if entry.action == AuditAction::OrderGiven {

@@ -9,6 +9,7 @@ use lucia_people::api::audit::{AuditActor, AuditEntry};
 use lucia_people::api::owner_api::DraftForm;
 use lucia_people::api::uploads::release_option;
 use lucia_people::api::waves::{BadPlan, RolloutDrafts, RolloutForm, WaveRules, WaveState, WaveView, split_into_waves};
+use lucia_people::text::display::actor_display_name;
 use lucia_people::text::name_order::natural_sort_key;
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::code::Code;
@@ -295,7 +296,7 @@ impl Orders {
             stop if *stop == WaveStop::by_restore() => {
                 "The rollout was canceled by a restore or a loss of commits.".to_owned()
             }
-            WaveStop::Canceled(by) => format!("The rollout was canceled by {by}."),
+            WaveStop::Canceled(by) => format!("The rollout was canceled by {}.", actor_display_name(by)),
             WaveStop::Incomplete => {
                 "The rollout stopped because one of its orders is missing. Start a new one.".to_owned()
             }
