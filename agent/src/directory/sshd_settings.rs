@@ -40,7 +40,10 @@ fn read_settings(root: &Root, path: &Path, skipped: &str, depth: u8) -> Vec<Stri
     for line in text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')) {
         let setting = words(&line.to_ascii_lowercase().replace('"', "")).collect::<Vec<_>>().join(" ");
         if keyword(&setting) == "include" && depth < INCLUDE_DEPTH_MAX {
-            for included in words(line).skip(1).flat_map(|pattern| included_files(root, pattern, skipped)) {
+            let rest = line.get("include".len()..).unwrap_or_default().trim_start_matches([' ', '\t', '=']);
+            for included in
+                shlex::split(rest).unwrap_or_default().iter().flat_map(|pattern| included_files(root, pattern, skipped))
+            {
                 settings.extend(read_settings(root, &included, skipped, depth + 1));
                 // A `Match` block ends with its file.
                 settings.push(block.clone());
@@ -56,7 +59,8 @@ fn read_settings(root: &Root, path: &Path, skipped: &str, depth: u8) -> Vec<Stri
 }
 
 fn included_files(root: &Root, pattern: &str, skipped: &str) -> Vec<PathBuf> {
-    let pattern = Path::new("/etc/ssh").join(pattern.trim_matches('"'));
+    let pattern = Path::new("/etc/ssh")
+        .join(pattern.replace("[:digit:]", "0-9").replace("[:alpha:]", "a-zA-Z").replace("[:alnum:]", "0-9a-zA-Z"));
     let base = glob::Pattern::escape(root.path().to_string_lossy().trim_end_matches('/'));
     let options = glob::MatchOptions { require_literal_leading_dot: true, ..glob::MatchOptions::new() };
     let found = glob::glob_with(&format!("{base}{}", pattern.display()), options).into_iter().flatten().flatten();
@@ -108,6 +112,7 @@ mod tests {
             ("sshd_config", "AuthorizedKeysFile\t.ssh/authorized_keys  .ssh/authorized_keys2", false),
             ("sshd_config", "AuthorizedKeysFile .ssh/authorized_keys .ssh/authorized_keys2 # default", false),
             ("sshd_config", "Include /etc/ssh/site/*/[0-9]*.conf", true),
+            ("sshd_config", "Include \"no such\" \"site/a/[[:digit:]]*\" # own", true),
             ("sshd_config", "Include site/a/[a-z]*.conf", false),
             ("sshd_config", "#AuthorizedKeysFile none", false),
             ("sshd_config", "Match User git\n  AuthorizedKeysFile none", false),

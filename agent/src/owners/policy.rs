@@ -150,8 +150,8 @@ pub fn read(root: &Root) -> Policy {
             refused: None,
             fallback_source: RuleSource::BuiltIn,
         },
-        Ok(Some(text)) if text.trim().is_empty() => {
-            Policy::forbid_all_after_error(PolicyError::Invalid("it is empty".to_owned()))
+        Ok(Some(text)) if is_blank(&text) => {
+            Policy::forbid_all_after_error(PolicyError::Invalid("it has no rule".to_owned()))
         }
         Ok(Some(text)) => parse(&text).map_or_else(Policy::forbid_all_after_error, restrict_to_known_kinds),
         Err(error) => Policy::forbid_all_after_error(error),
@@ -161,6 +161,10 @@ pub fn read(root: &Root) -> Policy {
         policy.local_accounts = accounts_with_keys(root);
     }
     policy
+}
+
+fn is_blank(text: &str) -> bool {
+    text.lines().map(str::trim).all(|line| line.is_empty() || line.starts_with('#'))
 }
 
 /// Returns the accounts that have a file of the fleet's keys. They were allowed when they got it.
@@ -414,6 +418,7 @@ mod tests {
         }
         let policy = write(&(edit::default_text() + "log = \"allow\""));
         assert!(policy.is_usable() && policy.refused.unwrap().to_string().contains(&line));
+        assert_eq!(write("# cut off").local_accounts, admin, "only a comment");
         assert_eq!(write("").local_accounts, admin, "an empty file");
         edit::set_rule(&scratch.root(), OrderKind::Exec, Rule::Allow).unwrap();
         let policy = read(&scratch.root());

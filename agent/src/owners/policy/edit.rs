@@ -67,7 +67,7 @@ pub fn default_text() -> String {
 /// Returns the file's text or, if it is lost, one that changes nothing of what is in force without it.
 fn text_or_built_in(root: &Root, existing: Option<String>) -> String {
     let text = match existing {
-        Some(text) if !text.trim().is_empty() => return text,
+        Some(text) if !super::is_blank(&text) => return text,
         Some(_) => HEAD.to_owned(),
         None => with_exemptions(&policy_text_allowing(LEGACY_KINDS.into_iter()), &super::built_in_rules()),
     };
