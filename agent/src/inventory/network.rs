@@ -1,7 +1,7 @@
 //! Network interfaces from `/sys/class/net`, with addresses supplied by the caller.
 //!
-//! Only physical interfaces with an Ethernet address are listed. If a machine has none, as in a container, virtual ones
-//! are used instead.
+//! Physical interfaces with an Ethernet address are listed, and then the bridges, bonds and VLANs that have one of the
+//! machine's addresses. If a machine has no physical one, as in a container, all virtual ones are listed.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -14,6 +14,8 @@ use crate::host::root::Root;
 
 /// ARPHRD_ETHER, the kernel's type for interfaces with six-byte addresses, including WLAN.
 const ETHERNET: u32 = 1;
+/// How the names start of the interfaces whose addresses only the machine's own guests can reach.
+const GUEST_NETWORKS: [&str; 7] = ["docker", "veth", "virbr", "lxcbr", "lxdbr", "podman", "cni"];
 
 /// An address and the interface that has it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,8 +47,16 @@ pub(super) fn gather(root: &Root, addresses: &[InterfaceIp]) -> Vec<Interface> {
         let described = names.iter().filter_map(|name| read_interface(&net, name, addresses));
         described.take(INTERFACES_MAX).collect::<Vec<_>>()
     };
-    let interfaces = describe(real);
-    if interfaces.is_empty() { describe(imaginary) } else { interfaces }
+    let physical = describe(real.clone());
+    let has_address = |name: &String| addresses.iter().any(|it| it.interface == *name && !is_link_local(&it.ip));
+    let is_listed = |name: &String| physical.is_empty() || (has_address(name) && !is_guest_network(name));
+    describe(real.into_iter().chain(imaginary.into_iter().filter(is_listed)).collect())
+}
+
+/// Docker names the bridge of a network `br-` and twelve digits of its id.
+fn is_guest_network(name: &str) -> bool {
+    GUEST_NETWORKS.iter().any(|prefix| name.starts_with(prefix))
+        || name.strip_prefix("br-").is_some_and(|id| id.len() == 12 && id.bytes().all(|byte| byte.is_ascii_hexdigit()))
 }
 
 fn is_virtual(sysfs_net_dir: &Path, name: &str) -> bool {
@@ -117,6 +127,25 @@ mod tests {
         add_interface(&scratch, "eno1", "1\n", "02:00:00:00:00:0A\n");
         assert_eq!(names(&scratch), ["eno1"]);
         assert_eq!(gather(&scratch.root(), &[])[0].mac_address.as_str(), "02:00:00:00:00:0a");
+    }
+
+    #[test]
+    fn bridge_with_the_machines_address_is_listed() {
+        let (scratch, mut addresses) = (Scratch::new(), Vec::new());
+        add_interface(&scratch, "eno1", "1\n", "02:00:00:00:00:01\n");
+        for (name, ip) in [
+            ("vmbr0", "192.0.2.7"),
+            ("br-lan", "192.0.2.8"),
+            ("tap0", "fe80::1"),
+            ("docker0", "172.17.0.1"),
+            ("br-0123456789ab", "172.18.0.1"),
+        ] {
+            add_interface(&scratch, name, "1\n", "02:00:00:00:00:01\n");
+            addresses.push(InterfaceIp { interface: name.into(), ip: ip.parse().unwrap() });
+        }
+        let found = gather(&scratch.root(), &addresses);
+        let found: Vec<_> = found.iter().map(|one| format!("{} {:?}", one.name, one.addresses)).collect();
+        assert_eq!(found, ["eno1 []", "br-lan [192.0.2.8]", "vmbr0 [192.0.2.7]"]);
     }
 
     #[test]
