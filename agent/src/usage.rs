@@ -122,6 +122,7 @@ impl Sampler {
             detail: UsageDetail {
                 disks: disks.into_iter().collect(),
                 network: self.traffic.sample_rates(&self.root, uptime_seconds).into_iter().collect(),
+                faults: Some(detail::disk_faults(&self.root)),
             },
             unmeasured_disks,
             is_stale: false,

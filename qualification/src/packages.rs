@@ -9,6 +9,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use lucia_proto::base::digest::Digest;
+
 use crate::node::NodeSpec;
 use crate::preflight::{MissingPrerequisite, node_root};
 use crate::program::Program;
@@ -96,6 +98,14 @@ pub fn bare_spec(mut spec: NodeSpec, suite: Suite, repository: &Path) -> io::Res
     let apt = spec.upper.join("root/etc/apt");
     fs::create_dir_all(&apt)?;
     fs::write(apt.join("sources.list"), "")?;
+    // An empty source of security updates, since having none is a finding.
+    let (security, sources) = (apt.join("no-fixes/dists/stable-security"), apt.join("sources.list.d"));
+    fs::create_dir_all(&security)?;
+    fs::create_dir_all(&sources)?;
+    let index = |arch| format!(" {} 0 main/binary-{arch}/Packages\n", Digest::of(b""));
+    let indexes = ["amd64", "arm64"].map(index).concat();
+    fs::write(security.join("Release"), format!("Date: Thu, 01 Jan 2026 00:00:00 UTC\nSHA256:\n{indexes}"))?;
+    fs::write(sources.join("no-fixes.list"), "deb [trusted=yes] copy:/etc/apt/no-fixes stable-security main\n")?;
     spec.lower = suite.root();
     spec.extra_bind.push((repository.to_owned(), REPOSITORY.into()));
     Ok(spec)

@@ -7,13 +7,14 @@ use lucia_daemon::failure::Failure;
 use lucia_proto::base::limits::{UPDATE_COUNT_MAX, UPDATE_PACKAGES_MAX};
 use lucia_proto::base::time::Clock as _;
 use lucia_proto::node::heartbeat::{Message, Package, UpdateState, Updates};
-use lucia_proto::node::updates::UpdateDetail;
+use lucia_proto::node::updates::{UpdateDetail, UpdateGaps};
 use lucia_proto::orders::{InstallUpdates, UpdateScope};
 use tokio::time::Instant;
 
 use super::machine::{self, APT_GET};
-use super::output::{AptSimulation, to_plain_ascii};
+use super::output::{AptSimulation, first_names, to_plain_ascii};
 use super::plan::{AptSurvey, apt_setting, run_with_timeout, services_to_restart, write_runtime_file};
+use super::sources::OsRelease;
 use crate::host::error_chain;
 use crate::host::root::Root;
 
@@ -54,22 +55,39 @@ fn count_updates(root: &Root, force_refresh: bool) -> Result<Updates, Failure> {
     let not_refreshed = refresh_lists_if_due(root, force_refresh).err();
     let lists_from = machine::lists_updated_at(root, SystemClock.now());
     let survey = AptSurvey::read(root)?;
-    let plan = |scope| survey.plan_upgrade(root, &InstallUpdates { scope, held_too: false });
+    let order = |scope| InstallUpdates { scope, held_too: false };
+    let plan = |scope| survey.plan_upgrade(root, &order(scope));
     let (all, security) = (plan(UpdateScope::All)?, plan(UpdateScope::Security)?);
     // Old lists still give a lower bound, so the counts are reported with the failure.
     let state = if not_refreshed.is_some() { UpdateState::Failed } else { UpdateState::Idle };
-    let notes =
-        [not_refreshed, hidden_security_note(&survey), skipped_security_note(&survey.available, &security.simulation)];
+    let notes = [
+        not_refreshed,
+        hidden_security_note(&survey),
+        skipped_security_note(&survey.available, &security.simulation),
+        survey.phased_note(),
+    ];
     let notes: Vec<_> = notes.into_iter().flatten().collect();
     let is_on = |name| {
         name != UNATTENDED_UPGRADES
             || apt_setting("APT::Periodic::Unattended-Upgrade").is_ok_and(|days| !matches!(days.as_str(), "" | "0"))
     };
     let upgraders = UPGRADERS.into_iter().filter(|name| survey.installed.contains_key(*name) && is_on(*name));
+    let services_to_restart = services_to_restart();
+    // Without this option, apt leaves out a source that has no packages yet.
+    let suites = run_with_timeout(
+        APT_GET,
+        ["indextargets", "--no-release-info", "--format", "$(RELEASE)", "Created-By: Packages"],
+    )?;
+    let gaps = UpdateGaps {
+        blocked_fixes: survey.blocked_fixes(&order(UpdateScope::All), &all),
+        lacks_security_source: OsRelease::read(root).is_some_and(|release| release.lacks_security_suite(&suites)),
+        has_unknown_old_libraries: services_to_restart.is_none() && machine::uses_replaced_library(root),
+    };
     let detail = UpdateDetail {
+        gaps: Some(gaps),
         lists_from,
         kept_back: all.kept_back,
-        services_to_restart: services_to_restart(),
+        services_to_restart,
         newer_kernel: machine::newer_installed_kernel(root).as_deref().and_then(to_plain_ascii),
         other_upgraders: upgraders.filter_map(to_plain_ascii).collect(),
     };
@@ -94,12 +112,6 @@ fn hidden_security_note(survey: &AptSurvey) -> Option<String> {
     Some(format!(
         "APT::Default-Release or a pin hides the security fixes for {names}; see `apt-cache policy {first}` on the node"
     ))
-}
-
-fn first_names<'a>(mut names: impl Iterator<Item = &'a String>) -> Option<String> {
-    let first: Vec<_> = names.by_ref().take(3).map(String::as_str).collect();
-    let more = if names.next().is_some() { " and more" } else { "" };
-    (!first.is_empty()).then(|| format!("{}{more}", first.join(", ")))
 }
 
 /// Returns whether the package lists are younger than this, as far as can be known.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
+use std::io::{BufRead as _, BufReader};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -17,7 +18,7 @@ use tokio::time::{Instant, sleep};
 use super::output::InstalledPackages;
 use super::version;
 use crate::host::read_text;
-use crate::host::root::Root;
+use crate::host::root::{CONTAINER_MARK, Root};
 
 /// A machine without it reports no updates.
 pub const APT_GET: &str = "/usr/bin/apt-get";
@@ -105,9 +106,16 @@ pub fn lists_updated_at(root: &Root, now: UnixTime) -> Option<UnixTime> {
     releases.map(|name| modified(root.join(LISTS).join(name))).min()?.max(modified(refresh_stamp_path(root)))
 }
 
-/// Returns an installed kernel that is newer than the running one.
+fn is_container(root: &Root) -> bool {
+    root.join(CONTAINER_MARK).exists()
+}
+
+/// Returns an installed kernel that is newer than the running one. A container runs its host's.
 #[must_use]
 pub fn newer_installed_kernel(root: &Root) -> Option<String> {
+    if is_container(root) {
+        return None;
+    }
     let running = read_text(&root.join("proc/sys/kernel/osrelease"), 256).ok()?;
     let files: Vec<_> = file_names(&root.join("boot")).collect();
     version::newer_installed_kernel(running.trim(), files.iter().filter_map(|name| name.strip_prefix("vmlinuz-")))
@@ -117,7 +125,23 @@ pub fn newer_installed_kernel(root: &Root) -> Option<String> {
 /// Returns whether a reboot is needed. Nothing is stored, so a reboot clears it.
 #[must_use]
 pub fn is_reboot_required(root: &Root) -> bool {
-    root.join("run/reboot-required").exists() || newer_installed_kernel(root).is_some()
+    let packages = read_text(&root.join("run/reboot-required.pkgs"), 64 * 1024).unwrap_or_default();
+    let is_for_kernel = !packages.is_empty() && packages.lines().all(|name| name.starts_with("linux-"));
+    (root.join("run/reboot-required").exists() && !(is_for_kernel && is_container(root)))
+        || newer_installed_kernel(root).is_some()
+}
+
+/// Returns whether a process has mapped a library that has since been replaced.
+#[must_use]
+pub fn uses_replaced_library(root: &Root) -> bool {
+    let is_replaced = |line: &str| {
+        let path = line.strip_suffix(" (deleted)").and_then(|line| line.rsplit(' ').next()).unwrap_or_default();
+        (path.starts_with("/usr/") || path.starts_with("/lib")) && path.contains(".so")
+    };
+    file_names(&root.join("proc")).filter(|name| name.parse::<u32>().is_ok()).any(|pid| {
+        let maps = File::open(root.join(&format!("proc/{pid}/maps")));
+        maps.is_ok_and(|maps| BufReader::new(maps).lines().map_while(Result::ok).any(|line| is_replaced(&line)))
+    })
 }
 
 /// Bytes in `/boot` that belong to one kernel.

@@ -5,14 +5,18 @@
 //! | [`version`] | Debian's version order, and kernels |
 //! | [`output`] | what apt and dpkg print |
 //! | [`machine`] | locks, the age of the lists, disk space, reboots |
+//! | [`sources`] | whether the sources are those of the machine's release |
+//! | [`debconf`] | the questions that took their default |
 //! | [`plan`] | the one resolver behind both the count and the installation |
 //! | [`stall`] | what an installation is stuck in |
 //! | [`check`] | the summary that heartbeats carry |
 
 pub mod check;
+pub mod debconf;
 pub mod machine;
 pub mod output;
 pub mod plan;
+pub mod sources;
 pub mod stall;
 #[cfg(test)]
 mod tests;

@@ -1,6 +1,6 @@
 //! Parses the output of apt-get (2.6 and 3.0), apt-cache and dpkg-query in the C locale.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use lucia_proto::base::bounded::Text;
 use lucia_proto::node::updates::{PackageChange, UpdatesResult};
@@ -99,6 +99,8 @@ pub struct PackageCandidate {
     pub to: String,
     /// It comes from a security origin, or supersedes a missed version that does.
     pub is_security: bool,
+    /// The suites that have it, such as `Debian:12.5/stable`.
+    pub origins: Vec<String>,
 }
 
 /// What `apt-get --simulate upgrade` would do.
@@ -171,16 +173,39 @@ pub fn parse_security_fixes(policy_output: &str) -> Vec<SecurityFix> {
     fixes
 }
 
+/// Returns the packages in `apt-cache policy` whose candidate is an update that reaches only some machines so far.
+#[must_use]
+pub fn parse_phased_packages(policy_output: &str) -> BTreeSet<String> {
+    let (mut name, mut candidate, mut phased) = ("", "", BTreeSet::new());
+    for line in policy_output.lines() {
+        match *line.split_whitespace().collect::<Vec<_>>() {
+            [heading] if !line.starts_with(' ') => name = heading.trim_end_matches(':'),
+            ["Candidate:", found] => candidate = found,
+            // The line of the installed version starts with `***`.
+            [version, _, "(phased", _] if version == candidate => drop(phased.insert(name.to_owned())),
+            _ => {}
+        }
+    }
+    phased
+}
+
+/// Returns up to three names, and says so if there are more.
+pub fn first_names<'a>(mut names: impl Iterator<Item = &'a String>) -> Option<String> {
+    let first: Vec<_> = names.by_ref().take(3).map(String::as_str).collect();
+    let more = if names.next().is_some() { " and more" } else { "" };
+    (!first.is_empty()).then(|| format!("{}{more}", first.join(", ")))
+}
+
 /// `Inst libc6 [2.36-9] (2.36-10 Debian:12.5/stable, Debian-Security:12/stable-security [amd64]) [libc6-dev:amd64 ]`
 fn parse_candidate(line: &str) -> Option<(String, PackageCandidate)> {
     let (package, rest) = line.strip_prefix("Inst ")?.split_once(" (")?;
     let (name, from) = package.split_once(' ').map_or((package, None), |(name, from)| (name, Some(from)));
     let (to, origins) = rest.split_once(' ')?;
     let from = from.map(|from| from.trim_matches(['[', ']']).to_owned());
-    Some((
-        name.to_owned(),
-        PackageCandidate { from, to: to.to_owned(), is_security: has_security_origin(origins.split('[').next()?) },
-    ))
+    let origins = origins.split('[').next()?;
+    let is_security = has_security_origin(origins);
+    let origins = origins.split(',').map(|origin| origin.trim().to_owned()).collect();
+    Some((name.to_owned(), PackageCandidate { from, to: to.to_owned(), is_security, origins }))
 }
 
 fn has_security_origin(origins: &str) -> bool {

@@ -19,6 +19,7 @@ use super::machine::{self, APT_GET, BootFileSizes};
 use super::output::{
     self, AptSimulation, InstalledPackages, PACKAGE_FORMAT, PackageCandidate, to_plain_ascii, values_with_prefix,
 };
+use super::sources::OsRelease;
 use super::version::compare;
 use crate::host::command::isolated_command;
 use crate::host::root::Root;
@@ -134,19 +135,55 @@ pub struct AptSurvey {
     pub available: AptSimulation,
     /// The packages with a security update that apt's own settings keep it from offering.
     pub hidden_fixes: BTreeSet<String>,
+    /// Every package with a security update, whether or not it can be installed.
+    fixes: BTreeSet<String>,
+    /// The packages whose update apt defers, because it is released to a share of all machines at a time.
+    phased: BTreeSet<String>,
 }
 
 impl AptSurvey {
-    /// Takes no lock and refreshes no list. Fails if dpkg or apt needs repair.
+    /// Takes no lock and refreshes no list. Fails if dpkg or apt needs repair, or a source is of another release.
     pub fn read(root: &Root) -> Result<Self, Failure> {
         let installed = installed_packages()?;
         machine::require_dpkg_configured(root, &installed)?;
         let mut available = simulate_upgrade(None)?;
-        let arguments = ["policy", "--"].into_iter().chain(installed.keys().map(String::as_str));
-        let mut fixes = output::parse_security_fixes(&run_with_timeout(APT_CACHE, arguments)?);
+        if let Some(release) = OsRelease::read(root)
+            && let Some(why) = release.describe_release_change(&run_with_timeout(APT_CACHE, ["policy"])?, &available)
+        {
+            return Err(Failure::new(why));
+        }
+        let policy =
+            run_with_timeout(APT_CACHE, ["policy", "--"].into_iter().chain(installed.keys().map(String::as_str)))?;
+        let (fixes, mut phased) = (output::parse_security_fixes(&policy), output::parse_phased_packages(&policy));
         available.mark_superseded_security_updates(&fixes);
-        fixes.retain(|fix| fix.is_hidden);
-        Ok(Self { installed, available, hidden_fixes: fixes.into_iter().map(|fix| fix.name).collect() })
+        phased
+            .retain(|name| !available.installs.contains_key(name) && installed.get(name).is_some_and(|it| !it.is_held));
+        // apt 2 lists them among the packages that it keeps back.
+        available.kept_back.retain(|name| !phased.contains(name));
+        let hidden_fixes = fixes.iter().filter(|fix| fix.is_hidden).map(|fix| fix.name.clone()).collect();
+        Ok(Self { installed, available, hidden_fixes, fixes: fixes.into_iter().map(|fix| fix.name).collect(), phased })
+    }
+
+    /// Names the phased updates, which no count includes.
+    #[must_use]
+    pub fn phased_note(&self) -> Option<String> {
+        let names = output::first_names(self.phased.iter())?;
+        Some(format!("apt defers the phased updates of {names}; they come by themselves within days"))
+    }
+
+    /// Returns the packages whose security update this order would not install.
+    pub fn blocked_fixes(&self, order: &InstallUpdates, plan: &UpgradePlan) -> Counted<KeptBack, 4> {
+        let is_blocked =
+            |name: &&String| self.hidden_fixes.contains(*name) || !plan.simulation.installs.contains_key(*name);
+        self.fixes
+            .iter()
+            .filter(is_blocked)
+            .filter_map(|name| {
+                let pinned = self.hidden_fixes.contains(name).then_some(KeptBackReason::Held);
+                let why = pinned.or_else(|| self.exclusion_reason(name, order)).unwrap_or(KeptBackReason::Dependencies);
+                Some(KeptBack { name: to_plain_ascii(name)?, why })
+            })
+            .collect()
     }
 
     fn exclusion_reason(&self, name: &str, order: &InstallUpdates) -> Option<KeptBackReason> {

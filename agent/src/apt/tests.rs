@@ -29,10 +29,28 @@ fn versions_and_kernels_are_in_debians_order() {
         ("6.1.0-10-amd64", "6.1.0-9-amd64 6.1.0-10-amd64 6.1.0-11-rt-amd64 6.1.0-11-amd64.dpkg-new", None),
         ("6.1.0-40-amd64", "6.12.9+bpo-amd64", Some("6.12.9+bpo-amd64")),
         ("6.12.43+deb13-amd64", "6.12.43+deb13+1-amd64 6.12.43-amd64", Some("6.12.43+deb13+1-amd64")),
+        ("6.1.0-rpi7-rpi-v8", "6.1.0-rpi8-rpi-v8 6.1.0-rpi9-rpi-2712", Some("6.1.0-rpi8-rpi-v8")),
+        ("6.1.0-rpi8-rpi-2712", "6.6.31+rpt-rpi-2712 6.6.51+rpt-rpi-v8", Some("6.6.31+rpt-rpi-2712")),
         ("6.13-amd64", "6.13~rc7-amd64 6.13-rc7-amd64", None),
         ("6.13-rc7-amd64", "6.13-amd64", Some("6.13-amd64")),
     ] {
         assert_eq!(newer_installed_kernel(running, installed.split(' ')), expected, "{running}");
+    }
+}
+
+#[test]
+fn container_is_not_rebooted_for_a_kernel() {
+    let scratch = Scratch::new();
+    scratch.put("proc/sys/kernel/osrelease", "6.1.0-9-amd64\n");
+    for (file, text, is_required) in [
+        ("boot/vmlinuz-6.1.0-10-amd64", "", true),
+        ("run/systemd/container", "lxc\n", false),
+        ("run/reboot-required", "", true),
+        ("run/reboot-required.pkgs", "linux-image-6.1.0-10-amd64\n", false),
+        ("run/reboot-required.pkgs", "linux-image-6.1.0-10-amd64\ndbus\n", true),
+    ] {
+        scratch.put(file, text);
+        assert_eq!(machine::is_reboot_required(&scratch.root()), is_required, "{file} {text}");
     }
 }
 

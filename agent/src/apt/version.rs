@@ -61,10 +61,11 @@ struct KernelRelease {
     flavor: String,
 }
 
-/// Splits `6.1.0-18-cloud-amd64` into `6.1.0-18` and `cloud-amd64`.
+/// Splits `6.1.0-18-cloud-amd64` into `6.1.0-18` and `cloud-amd64`. Raspberry Pi OS numbers its builds as in
+/// `6.1.0-rpi7-rpi-v8`.
 fn split_kernel_release(release: &str) -> KernelRelease {
     let release = release.replace("-rc", "~rc");
     let (version, flavor): (Vec<_>, Vec<_>) =
-        release.split('-').partition(|part| part.starts_with(|c: char| c.is_ascii_digit()));
+        release.split('-').partition(|part| part.trim_start_matches("rpi").starts_with(|c: char| c.is_ascii_digit()));
     KernelRelease { version: version.join("-"), flavor: flavor.join("-") }
 }

@@ -20,6 +20,9 @@ pub(crate) struct LocalFileSystem<'a> {
     pub(crate) name: &'a str,
     /// The mount points that really lead to it, shortest first.
     pub(crate) reachable_at: Vec<&'a str>,
+    /// Whether the file system itself refuses writes. The flags of its mounts say nothing, since the agent's sandbox
+    /// makes them all read-only.
+    pub(crate) is_read_only: bool,
 }
 
 struct Mount<'a> {
@@ -28,13 +31,21 @@ struct Mount<'a> {
     block_device: &'a str,
     point: &'a str,
     kind: &'a str,
+    /// The options of the file system, which all its mounts share.
+    options: &'a str,
 }
 
 impl<'a> Mount<'a> {
     fn parse(line: &'a str) -> Option<Self> {
         let mut fields = line.split(' ');
         let (id, parent, block_device, point) = (fields.next()?, fields.next()?, fields.next()?, fields.nth(1)?);
-        Some(Self { id, parent, block_device, point, kind: fields.skip_while(|field| *field != "-").nth(1)? })
+        let mut fields = fields.skip_while(|field| *field != "-");
+        Some(Self { id, parent, block_device, point, kind: fields.nth(1)?, options: fields.nth(1).unwrap_or_default() })
+    }
+
+    /// Newer kernels have ext4 say `emergency_ro` after an error, and no longer `ro`.
+    fn is_read_only(&self) -> bool {
+        LOCAL.contains(&self.kind) && self.options.split(',').any(|option| matches!(option, "ro" | "emergency_ro"))
     }
 
     fn contains(&self, path: &str) -> bool {
@@ -50,6 +61,16 @@ impl<'a> Mount<'a> {
 pub(crate) fn find_mount_in(mountinfo: &str, directory: &Path) -> Option<String> {
     let mut points = mountinfo.lines().filter_map(Mount::parse).map(|mount| mount.point.replace("\\040", " "));
     points.find(|point| Path::new(point).starts_with(directory))
+}
+
+/// Returns whether fstab(5) mounts this path read-only.
+pub(crate) fn is_read_only_in_fstab(fstab: &str, point: &str) -> bool {
+    fstab.lines().any(|line| match *line.split_whitespace().collect::<Vec<_>>() {
+        [source, target, _, options, ..] if !source.starts_with('#') => {
+            Path::new(target) == Path::new(point) && options.split(',').any(|option| option == "ro")
+        }
+        _ => false,
+    })
 }
 
 /// Returns the root file system and each local one, once.
@@ -73,7 +94,8 @@ pub(crate) fn local_file_systems(mountinfo: &str) -> Vec<LocalFileSystem<'_>> {
         let is_reachable = resolve(mount.point) == Some(mount.block_device);
         // What a booting machine has left below its root is not one of its disks.
         if is_reachable || mount.point != "/" {
-            let new = || LocalFileSystem { name: mount.point, reachable_at: Vec::new() };
+            let new =
+                || LocalFileSystem { name: mount.point, reachable_at: Vec::new(), is_read_only: mount.is_read_only() };
             found
                 .entry(mount.block_device)
                 .or_insert_with(new)

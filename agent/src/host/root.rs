@@ -2,6 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+/// systemd creates it in a container.
+pub const CONTAINER_MARK: &str = "/run/systemd/container";
 /// The agent's required path on an installed system.
 pub const AGENT_BINARY: &str = "/usr/lib/lucia/agent/lucia-node-agent";
 /// The agent's releases, and the links to them.

@@ -8,6 +8,7 @@ use lucia_durable::{
 };
 use lucia_proto::base::json::{self, JsonError};
 use lucia_proto::base::limits::JSON_DEPTH_MAX;
+use lucia_proto::node::faults::StateDiskFault;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use thiserror::Error;
@@ -189,6 +190,16 @@ impl From<LeaseError> for StateError {
 }
 
 impl StateError {
+    /// Returns what is wrong with the disk, if a write failed.
+    #[must_use]
+    pub const fn disk_fault(&self) -> Option<StateDiskFault> {
+        match self {
+            Self::DiskFull | Self::Write(WriteError::Full { .. }) => Some(StateDiskFault::Full),
+            Self::Write(_) => Some(StateDiskFault::Failing),
+            _ => None,
+        }
+    }
+
     /// Returns whether the contents of the disk are now uncertain. If so, the writer exits and the next start reads
     /// what is really there.
     #[must_use]

@@ -3,12 +3,10 @@
 use lucia_proto::base::limits::MEMORY_BYTES_MAX;
 
 use crate::host::read;
-use crate::host::root::Root;
+use crate::host::root::{CONTAINER_MARK, Root};
 
 pub(crate) const MEMINFO: &str = "/proc/meminfo";
 const ARCSTATS: &str = "/proc/spl/kstat/zfs/arcstats";
-/// systemd creates this file in any container.
-const CONTAINER_MARK: &str = "/run/systemd/container";
 /// Maximum size of `/proc/meminfo`, which has about fifty lines.
 const MEMINFO_MAX: u64 = 64 * 1024;
 

@@ -22,6 +22,7 @@ use lucia_proto::calls::Endpoint;
 use lucia_proto::node::agent;
 use lucia_proto::node::agent::KeyStorage;
 use lucia_proto::node::agent_update::PACKAGE_VERSION;
+use lucia_proto::node::faults::{FAULTS, Faults, StateDiskFault};
 use lucia_proto::node::heartbeat::{DirectoryReport, Heartbeat, HeartbeatFields, Runtime, late_chain_value};
 use lucia_proto::node::queries::QueryKind;
 use lucia_proto::node::removal::REMOVED;
@@ -49,7 +50,7 @@ use crate::identity::Certificate;
 use crate::identity::starts::StartHistory;
 use crate::orders::execute::NodeContext;
 use crate::orders::inbox::OrderInbox;
-use crate::orders::inbox::offer::Offer;
+use crate::orders::inbox::offer::{Offer, OfferError};
 use crate::owners::policy::Policy;
 use crate::runtime::nvidia::GpuUsage;
 use crate::usage::Readings;
@@ -148,6 +149,10 @@ pub struct HeartbeatLoop<'a, T> {
     starts: Option<StartHistory>,
     /// Whether the last reply said that the controller accepts [`DETAILS`].
     details: bool,
+    /// The same for [`FAULTS`].
+    faults: bool,
+    /// Why a part of the last reply could not be saved.
+    write_fault: Option<StateDiskFault>,
     /// The status report of which the last reply wanted a page, and that page's offset.
     wanted_page: Option<(Digest, usize)>,
     /// When this machine booted, if its uptime is counted back from the controller's time.
@@ -180,6 +185,8 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
             inbox,
             starts: None,
             details: false,
+            faults: false,
+            write_fault: None,
             wanted_page: None,
             booted_at: None,
             name_history: names::NameHistory::EMPTY,
@@ -300,7 +307,7 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
             saved.or_else(tolerate_write_error)?;
         }
         self.shared.contact.send_replace(report.start_id.clone().filter(|_| extensions.get(REQUESTS).is_some()));
-        self.details = extensions.get(DETAILS).is_some();
+        (self.details, self.faults) = (extensions.get(DETAILS).is_some(), extensions.get(FAULTS).is_some());
         let digest = report.extensions.get(STATES).and_then(|digest| digest.parse().ok());
         let wanted = digest.zip(extensions.get(STATES).and_then(|offset| offset.parse().ok()));
         let delay = self.next_delay(since_boot);
@@ -332,7 +339,12 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
         policy: &Policy,
         local_address: Option<IpAddr>,
     ) -> Result<Option<Heartbeat>, Failure> {
-        let Some(readings) = self.shared.readings.borrow().clone() else { return Ok(None) };
+        let Some(mut readings) = self.shared.readings.borrow().clone() else { return Ok(None) };
+        readings.detail.faults = readings.detail.faults.filter(|_| self.faults).map(|disks| Faults {
+            units: self.shared.faulty_units.borrow().clone().filter(|_| policy.queries.contains(&QueryKind::Services)),
+            state_disk: disks.state_disk.or(self.write_fault),
+            ..disks
+        });
         let directory = self.shared.directory_gate.borrow().report.clone();
         let starts = match &mut self.starts {
             Some(starts) => starts,
@@ -411,13 +423,16 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
         };
         let report = build_heartbeat(self.client.node_id(), hostname, &readings, content);
         let unsent = |error: &OutOfBounds| tracing::warn!("cannot send this machine's metrics: {error}");
-        let updates = self.shared.updates.summary.borrow().clone();
+        let mut updates = self.shared.updates.summary.borrow().clone();
+        if let Some(detail) = updates.as_mut().and_then(|updates| updates.detail.as_mut()) {
+            detail.gaps.take_if(|_| !self.faults);
+        }
         Ok(report.inspect_err(unsent).ok().map(|report| attach_updates_that_fit(report, updates, self.details)))
     }
 
     /// Processes the orders part of a reply and records the outcome. The outcomes in `accepted_report` are not sent again.
     fn process_orders(
-        &self,
+        &mut self,
         hostname: &Hostname,
         accepted_report: Option<&OrdersReport>,
         offer: Offer,
@@ -440,7 +455,12 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
             since_boot: clock.since_boot(),
             now: clock.now(),
         };
-        for note in inbox.process_offer(state, offer, me)? {
+        let notes = inbox.process_offer(state, offer, me)?;
+        self.write_fault = notes.iter().find_map(|note| match &note.refused {
+            Some(OfferError::State(error)) => error.disk_fault(),
+            _ => None,
+        });
+        for note in notes {
             match note.refused {
                 Some(error) => self.shared.record_refusal(note.call, crate::host::error_chain(&error), error.hint()),
                 None => self.shared.clear_refusal_if_any(note.call),

@@ -288,7 +288,8 @@ impl<'a, R: Runner + JobRunner> JobsLoop<'a, R> {
             return None;
         }
         let (lines, until) = (LOG_LINES.try_into().ok()?, trial.verdict.as_ref().map(|verdict| verdict.at));
-        let query = Logs { source, lines, priority: None, since: Some(trial.began_at), until, position: None };
+        let query =
+            Logs { source, lines, priority: None, since: Some(trial.began_at), until, grep: None, position: None };
         let page = logs::read_page(&query, self.root, self.runner).await.ok()?;
         Some(page.lines().iter().map(|line| format!("{}\n", line.text)).collect())
     }

@@ -2,7 +2,7 @@
 //!
 //! | loop | does | interval |
 //! |---|---|---|
-//! | `usage` | reads load, memory, storage, processor, temperature and the number of failed units | 30 s |
+//! | `usage` | reads load, memory, storage, processor, temperature and which units have failed or keep restarting | 30 s |
 //! | `runtime` | checks Docker, Compose and NVIDIA's driver | at the start, then 15 min, or its back-off; after a change |
 //! | `nvidia` | has `nvidia-smi` read GPU use and temperature | 30 s, or its back-off |
 //! | `certificate` | first certificate, renewal, recovery of a lapsed one | 60 s ± a tenth, or its back-off |
@@ -67,6 +67,7 @@ use crate::identity::Identity;
 use crate::orders::inbox::OrderInbox;
 use crate::queries::QuerySources;
 use crate::startup::VerifiedInstall;
+use crate::systemd::unit_faults::UnitWatch;
 use crate::systemd::{JobRunner, Runner};
 use crate::usage::{SAMPLE_EVERY, Sampler};
 
@@ -218,6 +219,7 @@ async fn sample_usage_forever(
 ) -> String {
     // A restart during an outage must not hide it.
     let mut has_missed_count = true;
+    let mut units = UnitWatch::default();
     loop {
         if let Some(mut readings) = sampler.sample() {
             readings.machine_name = readings.machine_name.map(|name| installed.facts().node_name_for(&name));
@@ -227,7 +229,14 @@ async fn sample_usage_forever(
             shared.readings.send_modify(|last| last.iter_mut().for_each(|last| last.is_stale = true));
         }
         shared.set_watchdog_deadline("usage", COUNT_WITHIN + SAMPLE_EVERY);
-        let failed = timeout(COUNT_WITHIN, runner.count_failed_units()).await.ok().flatten();
+        let (failed, sampled) = tokio::join!(
+            timeout(COUNT_WITHIN, runner.count_failed_units()),
+            timeout(COUNT_WITHIN, runner.sample_units())
+        );
+        let failed = failed.ok().flatten();
+        shared
+            .faulty_units
+            .send_replace(sampled.ok().flatten().map(|sampled| units.update(sampled, shared.clock.since_boot())));
         // One miss is usual while systemd is re-executed.
         if failed.is_some() || has_missed_count {
             shared.failed_units.send_replace(failed);

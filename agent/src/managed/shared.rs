@@ -13,6 +13,7 @@ use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::{Clock, UnixTime};
 use lucia_proto::node::agent::KeyStorage;
 use lucia_proto::node::agent_update::LastUpdate;
+use lucia_proto::node::faults::FaultyUnits;
 use lucia_proto::node::heartbeat::{DirectoryReport, Runtime};
 use lucia_proto::node::queries::QueryAnswer;
 use lucia_proto::orders::OrderId;
@@ -115,6 +116,8 @@ pub struct DaemonState {
     stacks: watch::Sender<Option<StackList>>,
     /// How many systemd units have failed, or `None` while systemd is unreachable.
     pub failed_units: watch::Sender<Option<u32>>,
+    /// Which units have failed or keep restarting, or `None` while that is unknown.
+    pub faulty_units: watch::Sender<Option<FaultyUnits>>,
     /// This instance, while heartbeats succeed and the controller accepts requests and results. Republished with each
     /// heartbeat.
     pub contact: watch::Sender<Option<StartId>>,
@@ -163,6 +166,7 @@ impl DaemonState {
             states: watch::Sender::default(),
             stacks: watch::Sender::default(),
             failed_units: watch::Sender::new(Some(0)),
+            faulty_units: watch::Sender::new(None),
             contact: watch::Sender::default(),
             wake: tokio::sync::Notify::new(),
             suspect_removal: tokio::sync::Notify::new(),

@@ -3,13 +3,22 @@
 use std::time::Duration;
 
 use lucia_daemon::failure::Failure;
-use lucia_proto::node::results::JobSummary;
+use lucia_proto::node::heartbeat::Message;
+use lucia_proto::node::logs::LogSource;
+use lucia_proto::node::results::{JobEnd, JobSummary};
 use lucia_proto::orders::{RestartService, ServiceName};
+use tokio::time::{Instant, sleep};
 
 use super::job::process::{JobProcess, RunAsJob};
 use crate::host::command::isolated_command;
+use crate::owners::policy;
 use crate::systemd::dbus::{ServiceState, Systemd};
 use crate::systemd::job::{JobLimits, Sandbox};
+use crate::systemd::service_run::RunPhase;
+
+/// How long a service must stay up for its restart to succeed.
+const WATCH_FOR: Duration = Duration::from_secs(5);
+const WATCH_GAP: Duration = Duration::from_millis(250);
 
 impl RunAsJob for RestartService {
     fn unit_limits(&self) -> JobLimits {
@@ -17,12 +26,73 @@ impl RunAsJob for RestartService {
     }
 
     async fn run_job(&self, process: &mut JobProcess) -> Result<Option<JobSummary>, Failure> {
-        if let Some(why) = refusal_reason(&Systemd::service_state(&self.service).await?) {
+        let service = Systemd::service_state(&self.service).await?;
+        if let Some(why) = refusal_reason(&service) {
             return Err(Failure::new(format!("{} {why}", self.service)));
         }
         let mut command = isolated_command("/bin/systemctl");
         command.args(["restart", "--", self.service.as_str()]);
-        process.run_until_exit_or_stop(command).await.map(Some)
+        let restarted = process.run_until_exit_or_stop(command).await?;
+        let problem = match restarted.end {
+            JobEnd::Done if !restarted.succeeded() => Some(describe_failed_start(&service.id).await),
+            JobEnd::Done if !service.is_oneshot => watch_start(&service.id).await,
+            _ => None,
+        };
+        let Some(problem) = problem else { return Ok(Some(restarted)) };
+        append_last_lines(process, &service.id).await;
+        Ok(Some(JobSummary {
+            exit_code: restarted.exit_code.max(Some(1)),
+            reason: Message::from_str_lossy(&format!("{} {problem}", self.service)),
+            ..process.build_summary(JobEnd::Done)
+        }))
+    }
+}
+
+/// Says what became of a service, unless it is running or about to.
+fn describe_end(phase: &RunPhase) -> Option<String> {
+    match phase {
+        RunPhase::Running | RunPhase::Transitioning => None,
+        RunPhase::Restarting(how) => Some(format!("{how}, and systemd is restarting it")),
+        RunPhase::Failed(how) => Some(format!("has failed: it {how}")),
+        RunPhase::Stopped => Some("is inactive: it did not keep running".to_owned()),
+    }
+}
+
+async fn describe_failed_start(unit: &str) -> String {
+    let ended = Systemd::service_run(unit).await.ok().and_then(|run| describe_end(&run.phase));
+    ended.unwrap_or_else(|| "could not be restarted".to_owned())
+}
+
+/// Says what became of a service that did not stay up. For most, `systemctl` succeeds as soon as there is a process.
+async fn watch_start(unit: &str) -> Option<String> {
+    let (deadline, mut first_run) = (Instant::now() + WATCH_FOR, None);
+    loop {
+        let run = match Systemd::service_run(unit).await {
+            Ok(run) => run,
+            Err(error) => return Some(format!("was restarted, but its state is unknown: {error}")),
+        };
+        let first_restarts = *first_run.get_or_insert(run.restarts);
+        let has_restarted = (run.restarts > first_restarts).then(|| "exited, and systemd has restarted it".to_owned());
+        let problem = describe_end(&run.phase).or(has_restarted);
+        if problem.is_some() || Instant::now() >= deadline {
+            return problem;
+        }
+        sleep(WATCH_GAP).await;
+    }
+}
+
+/// Adds the end of the unit's log to the output, if the policy lets owners read that.
+async fn append_last_lines(process: &mut JobProcess, unit: &str) {
+    let policy = policy::read(&process.root);
+    if !unit.parse().is_ok_and(|unit| policy.allows_log(&LogSource::Unit(unit))) {
+        return process.append_output_line(&format!("The node's policy does not allow reading the log of {unit}."));
+    }
+    // The journal may not have the service's last words yet.
+    sleep(WATCH_GAP).await;
+    let mut command = isolated_command("/bin/journalctl");
+    command.args(["--quiet", "--no-pager", "--no-hostname", "--lines=20", &format!("--unit={unit}")]);
+    if let Err(error) = process.run_until_exit_or_stop(command).await {
+        process.append_output_line(&format!("Cannot read the log of {unit}: {error}"));
     }
 }
 

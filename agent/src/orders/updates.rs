@@ -13,9 +13,9 @@ use tokio::time::Instant;
 
 use super::job::process::{JobProcess, RunAsJob};
 use crate::apt::check::{are_lists_newer_than, refresh_lists_if_due};
-use crate::apt::output::{diff_packages, to_plain_ascii, values_with_prefix};
+use crate::apt::output::{diff_packages, first_names, to_plain_ascii, values_with_prefix};
 use crate::apt::plan::{AptSurvey, UpgradePlan, installed_packages, run_with_timeout, services_to_restart};
-use crate::apt::{machine, stall};
+use crate::apt::{debconf, machine, stall};
 use crate::host::root::Root;
 use crate::systemd::job::{JobLimits, Sandbox};
 
@@ -47,6 +47,7 @@ impl RunAsJob for InstallUpdates {
         let lock_wait = deadline.duration_since(Instant::now());
         let survey = AptSurvey::read(&root)?;
         let (plan, old_files) = (survey.plan_upgrade(&root, self)?, list_dist_files_with_times());
+        let old_answers = debconf::unseen_answers(&root);
         let mut summary = if plan.simulation.installs.is_empty() {
             process.append_output_line("There are no updates to install.");
             JobSummary {
@@ -82,7 +83,15 @@ impl RunAsJob for InstallUpdates {
             let reason = Message::from_str_lossy(&format!("updates may be missing: {why}"));
             summary = JobSummary { exit_code: Some(1), reason, ..summary };
         }
-        Ok(Some(summary))
+        let defaults = first_names(debconf::unseen_answers(&root).difference(&old_answers)).map(|names| {
+            format!("debconf did not ask {names}, and took the default; to choose, run `dpkg-reconfigure PACKAGE` on the node")
+        });
+        let notes = [summary.reason.as_ref().map(ToString::to_string), defaults, survey.phased_note()];
+        let notes: Vec<_> = notes.into_iter().flatten().collect();
+        Ok(Some(JobSummary {
+            reason: Message::from_str_lossy(&notes.join(". ")).filter(|_| !notes.is_empty()),
+            ..summary
+        }))
     }
 }
 

@@ -76,7 +76,7 @@ impl<R: Runner> QuerySources<'_, R> {
                 Ok(Err(error)) => (Some(QueryRefusal::Failed), Message::from_str_lossy(&error_chain(&*error)), None),
                 Err(_) => (
                     Some(QueryRefusal::Failed),
-                    Message::from_str_lossy("the read timed out; try again, or ask for less"),
+                    Message::from_str_lossy("the read timed out; try again, or ask for less, such as a shorter time"),
                     None,
                 ),
             },

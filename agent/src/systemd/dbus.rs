@@ -34,6 +34,7 @@ use super::direct::DirectConnection;
 use super::job::{Job, Properties, Sandbox, base_unit_properties, to_micros_value};
 use super::program::{ENVIRONMENT, Invocation, UnitJob};
 use super::service_run::{EXITED, ServiceRun, format_invocation_id};
+use super::unit_faults::UnitSample;
 use super::{JobRunner, JobUnits, Program, ProgramOutput, Runner, ServiceAction, UnitError};
 
 /// The system bus, regardless of the environment.
@@ -146,6 +147,8 @@ pub struct ServiceState {
     pub active: String,
     /// `enabled`, `disabled`, `static`, ...
     pub file: String,
+    /// Whether it is meant to exit once its work is done.
+    pub is_oneshot: bool,
 }
 
 impl Systemd {
@@ -156,9 +159,16 @@ impl Systemd {
     pub async fn service_state(name: &ServiceName) -> Result<ServiceState, Failure> {
         with_direct_connection("look up a service", async |pid1| {
             let unit = pid1.load_unit(name.as_str()).await?;
+            let is_oneshot = pid1.get_property::<String>(&unit, SERVICE, "Type").await? == "oneshot";
             let mut get = async |name| pid1.get_property::<String>(&unit, UNIT, name).await;
             let (id, load) = (get("Id").await?, get("LoadState").await?);
-            Ok(ServiceState { id, load, active: get("ActiveState").await?, file: get("UnitFileState").await? })
+            Ok(ServiceState {
+                id,
+                load,
+                active: get("ActiveState").await?,
+                file: get("UnitFileState").await?,
+                is_oneshot,
+            })
         })
         .await
     }
@@ -351,6 +361,33 @@ impl Runner for Systemd {
             .ok()
     }
 
+    async fn sample_units(&self) -> Option<Vec<UnitSample>> {
+        let sampled = with_direct_connection("list units", async |pid1| {
+            let states = vec!["failed", "running", "activating", "deactivating", "reloading"];
+            let (listed, mut units): (Vec<ListedUnit>, _) =
+                (pid1.call("ListUnitsFiltered", &(states,)).await?, Vec::new());
+            for (name, _, _, active, sub, _, path, ..) in listed {
+                let (has_failed, awaits_restart) = (active == "failed", sub.contains("auto-restart"));
+                if has_failed {
+                    units.push(UnitSample { name, has_failed, awaits_restart, restarts: 0 });
+                } else if name.ends_with(".service") {
+                    let restarts = pid1.get_property(&path, SERVICE, "NRestarts").await?;
+                    units.push(UnitSample { name, has_failed, awaits_restart, restarts });
+                }
+            }
+            Ok(units)
+        });
+        sampled.await.ok()
+    }
+
+    async fn resolve_alias(&self, name: &UnitName) -> Option<UnitName> {
+        let id = with_direct_connection("look up a unit", async |pid1| {
+            let unit = pid1.load_unit(name.as_str()).await?;
+            pid1.get_property::<String>(&unit, UNIT, "Id").await
+        });
+        id.await.ok()?.parse().ok()
+    }
+
     async fn run(&self, program: &Program) -> Result<ProgramOutput, UnitError> {
         Ok(run_within_limit(&program.invocation(), Properties::new()).await?)
     }
@@ -363,7 +400,8 @@ impl Runner for Systemd {
         properties.retain(|(name, _)| !matches!(*name, "AddRef" | "SuccessExitStatus"));
         properties.extend([
             ("IgnoreSIGPIPE", Value::from(false)),
-            ("SuccessExitStatus", Value::from((Vec::<i32>::new(), vec![nix::libc::SIGPIPE]))),
+            // journalctl exits with 1 if a search finds nothing.
+            ("SuccessExitStatus", Value::from((vec![1_i32], vec![nix::libc::SIGPIPE]))),
             quiet(),
         ]);
         let name = unique_unit_name(&run)?;

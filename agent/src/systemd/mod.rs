@@ -9,6 +9,7 @@
 //! | [`program`] | the closed lists: programs, and services that are restarted or reloaded |
 //! | [`job`] | the unit of an order's job, and the sandboxes |
 //! | [`service_run`] | what a service is doing, and how its last run ended |
+//! | [`unit_faults`] | which units have failed or keep restarting |
 //! | [`dbus`] | the one way to run them: PID 1 |
 
 pub mod dbus;
@@ -18,13 +19,16 @@ pub(crate) mod fake;
 pub mod job;
 pub mod program;
 pub mod service_run;
+pub mod unit_faults;
 
 use std::collections::BTreeMap;
 
 use lucia_daemon::failure::Failure;
+use lucia_proto::base::names::UnitName;
 use thiserror::Error;
 
 use self::job::Job;
+use self::unit_faults::UnitSample;
 
 pub use self::program::{Program, ServiceAction};
 
@@ -98,6 +102,16 @@ pub trait Runner {
 
     /// Counts the units that have failed, or returns `None` if that is unknown.
     fn count_failed_units(&self) -> impl Future<Output = Option<u32>>;
+
+    /// Lists the units that have failed and the services that are not stopped, or returns `None` if that is unknown.
+    fn sample_units(&self) -> impl Future<Output = Option<Vec<UnitSample>>> {
+        async { None }
+    }
+
+    /// Returns the real name of a unit, if it is known. The journal has no entries under an alias.
+    fn resolve_alias(&self, _: &UnitName) -> impl Future<Output = Option<UnitName>> {
+        async { None }
+    }
 }
 
 /// The job units that PID 1 has.

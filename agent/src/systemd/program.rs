@@ -1,6 +1,7 @@
 //! The fixed lists of programs, each with its full arguments, and of service actions.
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 use std::iter;
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use lucia_proto::base::digest::Digest;
 use lucia_proto::base::names::{AccountName, ContainerName, UnitName};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::directory::GroupDn;
-use lucia_proto::node::logs::{LogPosition, LogPriority};
+use lucia_proto::node::logs::{LogPosition, LogPriority, SearchText};
 use lucia_proto::stacks::names::StackName;
 
 use super::job::Sandbox;
@@ -125,6 +126,21 @@ pub enum JournalRange {
     Since(UnixTime),
     /// Oldest first, from the entry of this cursor on.
     From(LogPosition),
+    /// Like [`JournalRange::Last`], of the entries that contain a text.
+    Matching { text: SearchText, lines: usize, since: Option<UnixTime>, until: Option<UnixTime> },
+}
+
+/// Returns a pattern that matches this text in any case. journalctl matches bytes, and so knows only the cases of ASCII.
+/// Every byte is written as its number, so that no character has a meaning for journalctl or systemd.
+fn search_pattern(text: &SearchText) -> String {
+    let any_case = |letter: char| {
+        let upper = letter.to_uppercase().to_string();
+        let cases =
+            BTreeSet::from([letter.to_string(), letter.to_lowercase().to_string(), upper.to_lowercase(), upper]);
+        let spell = |case: &String| case.bytes().map(|byte| format!("\\x{byte:02x}")).collect::<String>();
+        format!("(?:{})", cases.iter().map(spell).collect::<Vec<_>>().join("|"))
+    };
+    text.as_str().chars().map(any_case).collect()
 }
 
 /// Room for 5,000 entries with their cursors.
@@ -216,6 +232,11 @@ impl Program {
                     }
                     JournalRange::Since(since) => format!("--since=@{}", since.secs()),
                     JournalRange::From(cursor) => format!("--cursor={cursor}"),
+                    JournalRange::Matching { text, lines, since, until } => {
+                        let since = since.map(|at| format!(" --since=@{}", at.secs())).unwrap_or_default();
+                        let until = until.map(|at| format!(" --until=@{}.999999", at.secs())).unwrap_or_default();
+                        format!("--reverse --lines={lines} --grep={}{since}{until}", search_pattern(text))
+                    }
                 };
                 Invocation {
                     label: "journal",

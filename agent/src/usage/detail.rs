@@ -5,14 +5,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use lucia_proto::base::bounded::Text;
 use lucia_proto::base::limits::DISK_BYTES_MAX;
+use lucia_proto::node::faults::{Faults, StateDiskFault};
 use lucia_proto::node::usage::{DISKS_LISTED_MAX, DiskUsage, InterfaceUsage, MORE_DISKS, MountPoint, unescape_mount};
-use nix::sys::statvfs::statvfs;
+use nix::sys::statvfs::{FsFlags, statvfs};
 
-use crate::host::mounts::{LocalFileSystem, local_file_systems};
+use crate::host::mounts::{LocalFileSystem, is_read_only_in_fstab, local_file_systems};
 use crate::host::read;
 use crate::host::root::Root;
 
 const FILE_MAX: u64 = 1 << 20;
+/// With less space than this, the agent cannot count on saving an order.
+const STATE_ROOM_MIN: u64 = 256 * 1024;
 /// The room in a member of a heartbeat's `extensions`.
 const UNMEASURED_TEXT_MAX: usize = 256;
 /// How long the uplinks are taken as known while the interfaces stay the same.
@@ -42,7 +45,7 @@ pub(super) fn total_and_available_bytes(blocks: u64, available_blocks: u64, bloc
 pub(super) fn all_disk_usage(root: &Root) -> (Vec<DiskUsage>, String) {
     let mountinfo = read::text(&root.join("proc/self/mountinfo"), FILE_MAX).unwrap_or_default();
     let (mut disks, mut unmeasured) = (Vec::new(), Vec::new());
-    for LocalFileSystem { name, reachable_at } in local_file_systems(&mountinfo) {
+    for LocalFileSystem { name, reachable_at, .. } in local_file_systems(&mountinfo) {
         match reachable_at.iter().find_map(|point| disk_usage(root, &unescape_mount(point))) {
             Some(disk) => disks.push(disk),
             None => unmeasured.extend(MountPoint::from_str_lossy(name)),
@@ -51,6 +54,30 @@ pub(super) fn all_disk_usage(root: &Root) -> (Vec<DiskUsage>, String) {
     disks.sort_by_key(percent_free);
     let has_more_full = disks.get(DISKS_LISTED_MAX).is_some_and(|disk| percent_free(disk) <= 10);
     (disks, list_unmeasured(&unmeasured, has_more_full))
+}
+
+/// Returns the disks that refuse writes.
+pub(super) fn disk_faults(root: &Root) -> Faults {
+    let [mountinfo, fstab] =
+        ["proc/self/mountinfo", "etc/fstab"].map(|path| read::text(&root.join(path), FILE_MAX).unwrap_or_default());
+    let is_intended =
+        |disk: &LocalFileSystem<'_>| disk.reachable_at.iter().any(|point| is_read_only_in_fstab(&fstab, point));
+    let read_only = local_file_systems(&mountinfo).into_iter().filter(|disk| disk.is_read_only && !is_intended(disk));
+    Faults {
+        units: None,
+        read_only_disks: read_only.filter_map(|disk| Text::from_str_lossy(&unescape_mount(disk.name))).collect(),
+        state_disk: state_disk_fault(root),
+    }
+}
+
+fn state_disk_fault(root: &Root) -> Option<StateDiskFault> {
+    let disk = statvfs(&root.state()).ok()?;
+    if disk.flags().contains(FsFlags::ST_RDONLY) {
+        return Some(StateDiskFault::ReadOnly);
+    }
+    // The agent may use root's reserve. A file system that reports no total has no such limit.
+    let lacks_space = disk.blocks() > 0 && disk.blocks_free().saturating_mul(disk.fragment_size()) < STATE_ROOM_MIN;
+    (lacks_space || (disk.files() > 0 && disk.files_free() == 0)).then_some(StateDiskFault::Full)
 }
 
 fn percent_free(disk: &DiskUsage) -> u64 {
@@ -171,6 +198,25 @@ mod tests {
             rates_at(1);
             assert_eq!(rates_at(2).iter().map(|one| one.name.as_str()).collect::<Vec<_>>().join(" "), expected);
         }
+    }
+
+    #[test]
+    fn disk_is_faulty_if_read_only_against_fstab() {
+        let scratch = Scratch::new();
+        let mountinfo = [
+            "2 1 8:1 / / ro - ext4 /dev/sda1 rw,errors=remount-ro",
+            "3 2 8:2 / /srv/my\\040data ro - xfs /dev/sda2 ro,noquota",
+            "4 2 8:3 / /var/db ro - ext4 /dev/sda3 rw,emergency_ro",
+            "5 2 8:4 / /archive ro - ext4 /dev/sda4 ro",
+            "6 2 7:0 / /snap ro - squashfs /dev/loop0 ro",
+        ];
+        scratch.put("proc/self/mountinfo", &mountinfo.join("\n"));
+        scratch.put(
+            "etc/fstab",
+            "/dev/sda4 /archive/ ext4 noatime,ro 0 2\n#old /var/db ext4 ro\nb /var/db ext4 errors=remount-ro",
+        );
+        let found = disk_faults(&scratch.root()).read_only_disks.first;
+        assert_eq!(found.iter().map(Text::as_str).collect::<Vec<_>>(), ["/srv/my data", "/var/db"]);
     }
 
     #[test]

@@ -68,6 +68,8 @@ pub(crate) struct Alerting {
     saved: SavedAlerts,
     routes: BTreeMap<ReceiverName, Route>,
     delays: Delays,
+    /// When the site was last seen to be cut off.
+    cut_off_at: Option<UnixTime>,
     /// Set by any change that must be on disk.
     is_dirty: bool,
 }
@@ -81,13 +83,15 @@ impl Alerting {
             outbox.forget_failed_test();
             outbox.daily_limit = route.daily_limit;
         }
-        Self { saved, routes, delays, is_dirty: false }
+        Self { saved, routes, delays, cut_off_at: None, is_dirty: false }
     }
 
     /// Opens and closes alerts, and queues their messages.
     pub(crate) fn observe(&mut self, observation: &Observation, now: UnixTime) {
         let SavedAlerts { tracker, outboxes, .. } = &mut self.saved;
-        let (opened, closed) = tracker.update(observation, self.delays, now);
+        // A clock that was set back must not delay the nodes' alerts.
+        self.cut_off_at = if observation.is_cut_off { Some(now) } else { self.cut_off_at.map(|at| at.min(now)) };
+        let (opened, closed) = tracker.update(observation, self.cut_off_at, self.delays, now);
         self.is_dirty |= opened > 0 || !closed.is_empty();
         for ((name, route), outbox) in self.routes.iter().zip(outboxes.values_mut()) {
             let is_about_itself = |alert: &Alert| {
@@ -99,6 +103,9 @@ impl Alerting {
             let is_wanted =
                 |alert: &Alert| route.filter.matches(alert) && !is_about_itself(alert) && observation.may_send(alert);
             let news = if route.is_quiet(now) { Vec::new() } else { tracker.take_unsent(name, is_wanted) };
+            for ended in closed.iter().filter(|one| tracker::is_cut_off(&one.alert)) {
+                outbox.withdraw_opening(&ended.alert);
+            }
             let recoveries = closed.iter().filter(|one| one.notified.contains(name)).map(|one| one.alert.clone());
             for (kind, alerts) in [(NotificationKind::Resolved, recoveries.collect()), (NotificationKind::Opened, news)]
             {

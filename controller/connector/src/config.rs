@@ -128,9 +128,14 @@ impl Protocol {
 
 impl Filter {
     pub(crate) fn matches(&self, alert: &Alert) -> bool {
-        let has_labels = |wanted: &LabelSelector| alert.node.as_ref().is_some_and(|node| wanted.matches(&node.labels));
+        // It takes the place of every node's `offline`.
+        let is_cut_off = alert.finding.name == AlertKind::SiteCutOff.name();
+        let has_labels =
+            |wanted: &LabelSelector| is_cut_off || alert.node.as_ref().is_some_and(|node| wanted.matches(&node.labels));
         Some(alert.finding.severity) >= self.min_severity
-            && self.only.as_ref().is_none_or(|only| only.contains(&alert.finding.name))
+            && self.only.as_ref().is_none_or(|only| {
+                only.contains(&alert.finding.name) || (is_cut_off && only.contains(&AlertKind::Offline.name()))
+            })
             && !self.except.contains(&alert.finding.name)
             && self.labels.as_ref().is_none_or(has_labels)
     }

@@ -8,6 +8,7 @@ use std::fmt::{Display, Write as _};
 
 use lucia_people::api::alerts::findings::AlertFinding;
 use lucia_people::api::connector::NodeSnapshot;
+use lucia_people::api::updates::UpdatesLine;
 use lucia_proto::node::liveness::Liveness;
 
 use crate::parts::{FleetReadings, ServerRow};
@@ -102,7 +103,7 @@ impl Gauges {
         self.add(UPTIME, name, Some(software.uptime_seconds));
         let updates = Some(&software.updates).filter(|updates| updates.has_known_count());
         self.add(UPDATES, name, updates.map(|updates| updates.count));
-        self.add(SECURITY, name, updates.map(|updates| updates.security_count));
+        self.add(SECURITY, name, updates.and_then(UpdatesLine::known_security_count));
         self.add(REBOOT, name, updates.map(|updates| u8::from(updates.restart_required)));
     }
 

@@ -1,11 +1,13 @@
 //! Views that combine several parts. No lock is held across parts.
 
+use std::collections::BTreeSet;
+
 use lucia_people::api::alerts::findings::{
     AlertFinding, FAILURE_SHOWN_FOR, diagnosis_findings, failed_jobs_by_node, notices, site_findings,
     undetermined_kinds,
 };
 use lucia_people::api::alerts::kinds::AlertKind;
-use lucia_people::api::connector::{FleetSnapshot, NodeSnapshot};
+use lucia_people::api::connector::{FleetSnapshot, NODE_FINDINGS_MAX, NodeSnapshot};
 use lucia_people::api::host_api::{Message, NodeLine, NodeView, NodesView, OnboardingView, PendingRemoval};
 use lucia_people::api::join_tokens::JoinTokensView;
 use lucia_people::api::thresholds::Thresholds;
@@ -182,13 +184,18 @@ impl Parts {
             let notices = notices(line, updates, failed.get(&line.node_id).map_or(&[], Vec::as_slice));
             // Of a node that has gone silent, only the end of its certificate is known.
             let is_silent = line.state == Liveness::Stale && line.last_seen_at.is_some();
-            let findings = diagnosis_findings(line, &row.diagnose(now))
+            let diagnosis = row.diagnose(now);
+            let mut findings = diagnosis_findings(line, &diagnosis)
                 .chain(notices)
-                .filter(|it| !is_silent || it.name == AlertKind::CertificateExpired.name())
-                .collect();
+                .filter(|it| !is_silent || it.name == AlertKind::CertificateExpired.name());
+            let listed = findings.by_ref().take(NODE_FINDINGS_MAX).collect();
+            // A finding that does not fit has not ended.
+            let undetermined = undetermined_kinds(line, row.usage.as_ref(), updates, &diagnosis);
+            let undetermined: BTreeSet<_> =
+                undetermined.into_iter().map(AlertKind::name).chain(findings.map(|it| it.name)).collect();
             let snapshot = NodeSnapshot {
-                findings,
-                undetermined: undetermined_kinds(line, updates).into_iter().map(AlertKind::name).collect(),
+                findings: listed,
+                undetermined: undetermined.into_iter().collect(),
                 labels: self.labels.for_node(&line.node_id),
                 state: line.state,
                 last_seen_at: line.last_seen_at,

@@ -3,6 +3,7 @@
 
 mod clone_cause;
 pub mod disks;
+mod faults;
 mod next_step;
 pub mod node_status;
 mod readiness;
@@ -36,6 +37,7 @@ use lucia_proto::orders::{OrderCode, OrderKind};
 use lucia_proto::pki::key::VerificationCode;
 
 pub use clone_cause::likely_clone_cause;
+pub use faults::{NodeFault, has_update_findings};
 pub use next_step::NextStep;
 pub use readiness::Readiness;
 pub use removed::describe_removed_node;
@@ -114,7 +116,9 @@ pub enum Finding {
     AgentTrialStuck(String),
     /// Its agent cannot reach systemd.
     SystemdUnreachable,
-    /// This many of its systemd units have failed.
+    /// It reports a fault of a unit, a disk or its package sources.
+    Fault(Hostname, NodeFault),
+    /// This many of its systemd units have failed, and its agent does not name them.
     FailedUnits(Hostname, u32),
     /// The connector cannot keep its DNS record or DHCP reservation.
     RecordConflict(Box<NodeRecord>),
@@ -238,6 +242,7 @@ impl fmt::Display for Finding {
                  services. Scripts still work. If dbus is running, end the process that holds many connections to it. \
                  Otherwise run on the node: systemctl start dbus",
             ),
+            Self::Fault(name, fault) => f.write_str(&fault.describe(name)),
             Self::FailedUnits(name, _) => write!(
                 f,
                 "it has {}. See which with `luciactl services {name}`. To clear one that no longer matters, run on the \
@@ -280,6 +285,7 @@ impl Finding {
             Self::Stack(_, problem) => problem.summary(),
             Self::StatesUnknown(_) => "SSH keys unknown".to_owned(),
             Self::SystemdUnreachable => "systemd unreachable".to_owned(),
+            Self::Fault(_, fault) => fault.summary(),
             Self::FailedUnits(_, 1) => "1 failed service".to_owned(),
             Self::FailedUnits(_, count) => format!("{count} failed services"),
             Self::UpdateCheckFailed(..) => "update check failed".to_owned(),
@@ -331,7 +337,13 @@ fn node_findings(input: &DiagnosisInput<'_>, now: UnixTime) -> Vec<Finding> {
     if failed || detail.is_some() {
         found.push(Finding::Directory(detail, failed));
     }
-    let failed_units = node.failed_units.filter(|count| *count > 0 && node.state == Liveness::Online);
+    let faults = usage.and_then(|usage| usage.faults.as_ref());
+    if node.state == Liveness::Online {
+        let faults = faults::node_faults(node, faults, input.updates);
+        found.extend(faults.into_iter().map(|fault| Finding::Fault(node.hostname.clone(), fault)));
+    }
+    let names_units = faults.is_some_and(|faults| faults.units.is_some());
+    let failed_units = node.failed_units.filter(|count| *count > 0 && node.state == Liveness::Online && !names_units);
     found.extend(failed_units.map(|count| Finding::FailedUnits(node.hostname.clone(), count)));
     found.extend((node.systemd_unreachable && node.state == Liveness::Online).then_some(Finding::SystemdUnreachable));
     let stalled = node.stalled_update.as_ref().filter(|_| node.state == Liveness::Online);
@@ -440,7 +452,7 @@ pub struct DiagnosisInput<'a> {
     pub usage: Option<&'a UsageDetail>,
     /// Its readiness for orders.
     pub orders: Option<&'a NodeOrderStatus>,
-    /// Its last update check. Only a failed one matters here.
+    /// Its last update check. It matters here only if it [has findings](has_update_findings).
     pub updates: Option<&'a Updates>,
 }
 

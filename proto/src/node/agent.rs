@@ -8,7 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::bounded::Text;
 use crate::base::extensions::Extensions;
+use crate::node::faults::FAULTS;
 use crate::node::feature::{FeatureName, Features};
+use crate::node::logs::LOG_SEARCH;
 use crate::node::queries::QueryKind;
 use crate::node::requests::REQUESTS;
 use crate::node::usage::DETAILS;
@@ -110,6 +112,8 @@ pub fn supported_features() -> Features {
         ENCRYPTED_STACKS,
         LABELS,
         WITHDRAWAL,
+        FAULTS,
+        LOG_SEARCH,
     ]);
     let names: Vec<FeatureName> = words.filter_map(|word| word.parse().ok()).collect();
     Features::try_from(names).unwrap_or_default()

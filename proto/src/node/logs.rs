@@ -18,6 +18,8 @@ use crate::checked_text;
 pub const LOG_LINES_MAX: usize = 5000;
 /// Bytes of one answer.
 pub const LOG_BYTES_MAX: usize = 96 * 1024;
+/// The feature of an agent that accepts [`Logs::grep`].
+pub const LOG_SEARCH: &str = "log-search";
 
 /// The log to read: `journal`, `kernel`, `nginx.service` or `container:web`. A node's policy lists logs in the same form.
 #[derive(Clone, Debug, PartialEq, Eq, SerializeDisplay, DeserializeFromStr)]
@@ -89,6 +91,22 @@ checked_text! {
     |text| (1..=256).contains(&text.len()) && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"=;".contains(&b))
 }
 
+checked_text! {
+    /// Plain text to find in a log, in any case.
+    SearchText, BadSearchText, "1 to 200 bytes of text without control characters",
+    |text| (1..=200).contains(&text.len()) && !text.contains(|c: char| c.is_control() && c != '\t')
+}
+
+impl SearchText {
+    /// Returns whether an entry contains it.
+    #[must_use]
+    pub fn is_in(&self, entry: &[u8]) -> bool {
+        // By way of upper case, so that both forms of the Greek sigma match.
+        let fold = |text: &str| text.to_uppercase().chars().flat_map(char::to_lowercase).collect::<String>();
+        fold(&String::from_utf8_lossy(entry)).contains(&fold(self.as_str()))
+    }
+}
+
 /// 1 to 5,000.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "usize")]
@@ -124,6 +142,8 @@ pub struct Logs {
     pub since: Option<UnixTime>,
     /// Skip lines after this time.
     pub until: Option<UnixTime>,
+    /// Skip entries without this text. They do not count toward `lines`. See [`LOG_SEARCH`].
+    pub grep: Option<SearchText>,
     /// The position from the previous answer.
     pub position: Option<LogPosition>,
 }

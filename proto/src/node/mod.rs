@@ -5,6 +5,7 @@ pub mod agent_update;
 pub mod answer;
 pub mod directory;
 pub mod enrollment;
+pub mod faults;
 pub mod feature;
 pub mod first_contact;
 pub mod heartbeat;

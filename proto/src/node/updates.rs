@@ -25,6 +25,21 @@ pub struct UpdateDetail {
     pub newer_kernel: Option<PackageText>,
     /// Other programs that upgrade this machine, such as `unattended-upgrades`.
     pub other_upgraders: List<PackageText, 4>,
+    /// What the counts leave out; see [`FAULTS`](super::faults::FAULTS).
+    pub gaps: Option<UpdateGaps>,
+}
+
+/// What a node's counts of updates leave out.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct UpdateGaps {
+    /// Packages with a security fix that installing all updates would not bring.
+    pub blocked_fixes: Counted<KeptBack, 4>,
+    /// Its distribution has a suite for security updates, and apt has no source for it.
+    pub lacks_security_source: bool,
+    /// A process uses a library that has been replaced, and there is no needrestart to name the service.
+    pub has_unknown_old_libraries: bool,
 }
 
 /// A package that is not upgraded.

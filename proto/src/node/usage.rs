@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::base::bounded::{List, Text};
+use crate::node::faults::Faults;
 
 /// The feature of an agent that can send the heartbeat's `usage` and `updates.detail`. It sends them only while the last
 /// reply's `extensions` had a member of this name.
@@ -23,6 +24,7 @@ pub fn unescape_mount(path: &str) -> String {
 }
 
 /// Usage by disk and by interface.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
@@ -31,6 +33,8 @@ pub struct UsageDetail {
     pub disks: List<DiskUsage, DISKS_LISTED_MAX>,
     /// Interfaces, without loopback and those of containers, the busiest first.
     pub network: List<InterfaceUsage, 8>,
+    /// What does not work; see [`FAULTS`](super::faults::FAULTS).
+    pub faults: Option<Faults>,
 }
 
 /// One file system.

@@ -37,8 +37,9 @@ pub(super) async fn read_page(query: &Logs, root: &Root, name: &ContainerName) -
         return PageBuilder::new(query).finish(position.as_str());
     };
     let tail = if query.position.is_some() { TAIL } else { TAIL + query.lines.get() };
-    // The engine takes the tail first, which would leave nothing of an earlier range.
-    let mut reader = read_stream(query, engine, &container, query.until.is_none().then_some(tail)).await?;
+    // The engine takes the tail first, which would leave nothing of an earlier range, or too little to search.
+    let needs_all = query.until.is_some() || (query.grep.is_some() && query.position.is_none());
+    let mut reader = read_stream(query, engine, &container, (!needs_all).then_some(tail)).await?;
     for longer in LONGER_TAILS {
         if query.position.is_some() && reader.fell_short {
             reader = read_stream(query, engine, &container, Some(longer)).await?;

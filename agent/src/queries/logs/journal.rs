@@ -5,8 +5,8 @@ use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::logs::{LogPage, LogPosition, Logs};
 
 use super::page::{LogEntry, PageBuilder};
-use crate::systemd::Program;
 use crate::systemd::program::{JOURNAL_BYTES_MAX, JournalFilter, JournalRange};
+use crate::systemd::{Program, Runner};
 
 /// The position in a log that has no entries yet.
 const EMPTY: &str = "empty";
@@ -14,18 +14,39 @@ const EMPTY: &str = "empty";
 const IDENTIFIER_MAX: usize = 64;
 
 pub(super) fn journalctl_program(filter: JournalFilter, query: &Logs) -> Program {
+    let (lines, since, until) = (query.lines.get(), query.since, query.until);
     let range = match &query.position {
-        None => JournalRange::Last(query.lines.get(), query.until),
+        None => match query.grep.clone() {
+            Some(text) => JournalRange::Matching { text, lines, since, until },
+            None => JournalRange::Last(lines, until),
+        },
         Some(position) if position.as_str() == EMPTY => JournalRange::Since(query.since.unwrap_or(UnixTime::EPOCH)),
         Some(cursor) => JournalRange::From(cursor.clone()),
     };
     Program::ReadJournal(filter, query.priority, range)
 }
 
+/// Returns the last matching entries of the whole range. The position is the end of the log, so that following need not
+/// read everything since the last match.
+pub(super) async fn search(filter: JournalFilter, query: &Logs, runner: &impl Runner) -> Result<LogPage, Failure> {
+    // journalctl has seen each entry whole, and the page sees only its start.
+    let unfiltered = Logs { grep: None, ..query.clone() };
+    let last = Program::ReadJournal(filter.clone(), query.priority, JournalRange::Last(1, query.until));
+    let end = runner.read_output_head(&last).await?;
+    let matches = runner.read_output_head(&journalctl_program(filter, query)).await?;
+    let page = build_page(&unfiltered, &matches)?;
+    let newest = |export| parse_entries(export).first().map(|entry| entry.at_micros);
+    // A match may have been written between the two reads.
+    if newest(&matches) >= newest(&end) {
+        return Ok(page);
+    }
+    Ok(LogPage { position: build_page(&unfiltered, &end)?.position, ..page })
+}
+
 #[derive(Default)]
 struct JournalEntry<'a> {
     cursor: &'a str,
-    at: u64,
+    at_micros: u64,
     message: LogEntry,
     /// Bytes of its values in the export.
     size: usize,
@@ -47,7 +68,7 @@ fn parse_entries(mut export: &[u8]) -> Vec<JournalEntry<'_>> {
         let text = || str::from_utf8(value).unwrap_or_default();
         match (name, entries.last_mut()) {
             (b"__CURSOR", _) => entries.push(JournalEntry { cursor: text(), ..JournalEntry::default() }),
-            (b"__REALTIME_TIMESTAMP", Some(entry)) => entry.at = text().parse::<u64>().unwrap_or(0) / 1_000_000,
+            (b"__REALTIME_TIMESTAMP", Some(entry)) => entry.at_micros = text().parse().unwrap_or(0),
             (b"MESSAGE", Some(entry)) => entry.message.extend(value),
             (b"SYSLOG_IDENTIFIER", Some(entry)) => {
                 let name = split_at_byte(value, b'\n').0.iter().take(IDENTIFIER_MAX);
@@ -87,7 +108,7 @@ pub(super) fn build_page(query: &Logs, export: &[u8]) -> Result<LogPage, Failure
         Some(cursor) if entries.first().is_some_and(|first| first.cursor == cursor) => drop(entries.remove(0)),
         Some(_) => page.restarted = !entries.is_empty(),
     }
-    let taken = entries.iter().take_while(|entry| page.try_push(entry.at, &entry.message)).count();
+    let taken = entries.iter().take_while(|entry| page.try_push(entry.at_micros / 1_000_000, &entry.message)).count();
     page.more |= is_cut && taken == entries.len();
     match entries.iter().take(taken).next_back() {
         Some(last) if last.size >= JOURNAL_BYTES_MAX / 4 => page.finish(&cursor_after(last.cursor)),

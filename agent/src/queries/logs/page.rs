@@ -75,7 +75,9 @@ impl<'a> PageBuilder<'a> {
         if self.query.until.is_some_and(|until| timestamp_secs > until.secs()) {
             return false;
         }
-        if self.query.since.is_some_and(|since| timestamp_secs < since.secs()) {
+        if self.query.since.is_some_and(|since| timestamp_secs < since.secs())
+            || self.query.grep.as_ref().is_some_and(|text| !text.is_in(&entry.content))
+        {
             return true;
         }
         let (text, lines) = entry.render_text_and_line_count();

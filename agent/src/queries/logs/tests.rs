@@ -95,6 +95,30 @@ fn following_a_container_yields_each_line_once_whatever_its_time() {
 }
 
 #[test]
+fn search_counts_only_matches_in_any_script_and_case() {
+    let wanted = ["Ошибка ΟΔΟΣ", "نمی\u{200c}شود", "接続エラー", "👩\u{200d}💻 a.*$B"];
+    let lines = wanted.into_iter().chain(["other"; 400]);
+    let log: Vec<_> = lines.zip(1..).map(|(text, nanos)| (1, nanos, format!("{text}\n"))).collect();
+    for (text, count) in [
+        ("оШИБКА οδος", 1),
+        ("نمی\u{200c}ش", 1),
+        ("エラー", 1),
+        ("👩\u{200d}💻", 1),
+        ("A.*$b", 1),
+        ("o.her", 0),
+        ("OTHER", 9),
+    ] {
+        assert_eq!(container_page(&json!({"lines": 9, "grep": text}), "a", false, &log).lines().len(), count, "{text}");
+    }
+    let query = parse_query(&json!({"grep": "é$ ", "since": "1970-01-01T00:00:09Z"})).unwrap();
+    let arguments = journal::journalctl_program(JournalFilter::All, &query).invocation().arguments;
+    assert_eq!(
+        arguments[3..].join(" "),
+        r"--reverse --lines=5000 --grep=(?:\xc3\x89|\xc3\xa9)(?:\x24)(?:\x20) --since=@9"
+    );
+}
+
+#[test]
 fn split_lines_are_joined_and_pages_are_bounded() {
     let part = |nanos| (1, nanos, "x".repeat(16_384));
     for tty in [false, true] {

@@ -20,6 +20,15 @@ use crate::peer::PeerError;
 const OWN_KINDS: [AlertKind; 4] =
     [AlertKind::ControllerDown, AlertKind::ReceiverFailing, AlertKind::MessagesDropped, AlertKind::ConnectorFailing];
 
+/// Nodes that fail together had their last heartbeats within this time.
+pub(super) const TOGETHER_WITHIN: Duration = Duration::from_secs(60);
+/// A site alerts once it has been cut off for this long, or sooner if a node would.
+const CUT_OFF_AFTER: Duration = Duration::from_secs(240);
+/// With this many nodes lost, one that still calls is taken for the site's own host.
+const CUT_OFF_DESPITE_ONE: usize = 5;
+/// The alerts that had no subject in 0.4.0, or only the kind of order.
+const NARROWED_KINDS: [AlertKind; 3] = [AlertKind::ServicesFailed, AlertKind::OrderFailed, AlertKind::DiskUnmeasured];
+
 /// How long things must last.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Delays {
@@ -38,6 +47,11 @@ impl Delays {
             problem: shortened_for_tests("alert-problem", Duration::from_secs(120)),
             recovery: shortened_for_tests("alert-recovery", Duration::from_secs(300)),
         }
+    }
+
+    /// A silence must be noticed well before it is due, or nodes that fail together could not share a message.
+    fn silence(self) -> Duration {
+        HEARTBEAT_FRESH.min(self.offline / 2)
     }
 }
 
@@ -94,11 +108,29 @@ struct NodeFacts {
     is_silent: bool,
     is_muted: bool,
     undetermined: Vec<AlertName>,
+    /// The names and subjects of its findings.
+    subjects: Vec<(AlertName, String)>,
+}
+
+impl NodeFacts {
+    /// Whether one of its findings shows that this absent one may still be true.
+    fn leaves_open(&self, finding: &AlertFinding) -> bool {
+        let is = |kinds: &[AlertKind]| kinds.iter().any(|kind| kind.name() == finding.name);
+        let own = finding.subject.as_ref().map(|subject| subject.as_str());
+        self.subjects.iter().any(|(name, subject)| {
+            let is_narrower = own.is_none_or(|own| subject.strip_prefix(own).is_some_and(|rest| rest.starts_with(' ')));
+            let is_unmeasured = *name == AlertKind::DiskUnmeasured.name() && own == Some(subject);
+            (is(&NARROWED_KINDS) && *name == finding.name && is_narrower)
+                || (is(&[AlertKind::DiskFull]) && is_unmeasured)
+        })
+    }
 }
 
 #[derive(Debug)]
 pub(crate) struct Observation {
     pub(crate) conditions: Vec<Condition>,
+    /// Whether the nodes' silence is the site's problem.
+    pub(crate) is_cut_off: bool,
     /// Absent while the controller does not answer.
     nodes: Option<BTreeMap<NodeId, NodeFacts>>,
 }
@@ -123,7 +155,7 @@ impl Observation {
                 let text =
                     format!("the connector cannot use the controller, so the nodes' state is unknown: {error}{advice}");
                 conditions.extend(AlertFinding::new(AlertKind::ControllerDown, None, summary, &text).map(of_site));
-                return Self { conditions, nodes: None };
+                return Self { conditions, is_cut_off: false, nodes: None };
             }
         };
         conditions.extend(snapshot.findings.iter().cloned().map(of_site));
@@ -150,10 +182,18 @@ impl Observation {
                     is_silent,
                     is_muted: node.muted,
                     undetermined: node.undetermined.to_vec(),
+                    subjects: node
+                        .findings
+                        .iter()
+                        .filter_map(|it| Some((it.name.clone(), it.subject.as_ref()?.to_string())))
+                        .collect(),
                 },
             );
         }
-        Self { conditions, nodes: Some(nodes) }
+        let cut_off = cut_off_condition(snapshot, delays, now);
+        let is_cut_off = cut_off.is_some();
+        conditions.extend(cut_off);
+        Self { conditions, is_cut_off, nodes: Some(nodes) }
     }
 
     /// Whether the absence of this alert's condition means that the problem has ended.
@@ -161,7 +201,10 @@ impl Observation {
         let name = &alert.finding.name;
         match self.facts_of(alert) {
             Some(node) if node.is_gone => false,
-            Some(node) => *name == AlertKind::Offline.name() || !(node.is_silent || node.undetermined.contains(name)),
+            Some(node) => {
+                *name == AlertKind::Offline.name()
+                    || !(node.is_silent || node.undetermined.contains(name) || node.leaves_open(&alert.finding))
+            }
             None => self.nodes.is_some() || (alert.node.is_none() && OWN_KINDS.iter().any(|kind| kind.name() == *name)),
         }
     }
@@ -181,6 +224,36 @@ impl Observation {
     }
 }
 
+/// Returns the site's problem if all nodes went silent together. It cannot be told from a power cut of all of them.
+fn cut_off_condition(snapshot: &FleetSnapshot, delays: Delays, now: UnixTime) -> Option<Condition> {
+    let is_remote = |node: &&NodeSnapshot| {
+        matches!(node.state, Liveness::Online | Liveness::Stale) && !node.address.is_some_and(|it| it.is_loopback())
+    };
+    let silences = snapshot
+        .nodes
+        .iter()
+        .filter(is_remote)
+        .filter_map(|node| Some((snapshot.server_time.since(node.last_seen_at?), node.muted)));
+    let (heard, mut silent): (Vec<_>, Vec<_>) = silences.partition(|(silence, _)| *silence < delays.silence());
+    silent.retain(|(_, is_muted)| !is_muted);
+    let (silence, _) = *silent.iter().min()?;
+    let lost = silent.iter().filter(|(other, _)| *other <= silence + TOGETHER_WITHIN).count();
+    let observed = silence.min(snapshot.server_time.since(snapshot.started_at));
+    if observed < delays.silence() || !matches!((heard.len(), lost), (0, 2..) | (1, CUT_OFF_DESPITE_ONE..)) {
+        return None;
+    }
+    let since = now.minus(silence);
+    let text = format!(
+        "the site was cut off at {since}: {lost} nodes stopped reaching the controller together. Check the network of \
+         the site's host, and then the nodes' network and power"
+    );
+    Some(Condition {
+        finding: AlertFinding::new(AlertKind::SiteCutOff, None, "site cut off", &text)?,
+        node: None,
+        timing: Some((since, now.plus(CUT_OFF_AFTER.min(delays.offline)).minus(observed))),
+    })
+}
+
 /// Returns the finding of a node that has missed its heartbeats, with the times of [`Condition::timing`].
 fn silence_of(
     node: &NodeSnapshot,
@@ -192,8 +265,7 @@ fn silence_of(
     // Only spans are taken from the controller, since its clock may differ from ours.
     let silence = snapshot.server_time.since(last_seen);
     let since_start = snapshot.server_time.since(snapshot.started_at);
-    // It must be noticed well before it is due, or nodes that fail together could not share a message.
-    if node.state == Liveness::Online && silence < HEARTBEAT_FRESH.min(delays.offline / 2) {
+    if node.state == Liveness::Online && silence < delays.silence() {
         return None;
     }
     let due = now.plus(delays.offline).minus(silence.min(since_start));

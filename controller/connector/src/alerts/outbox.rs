@@ -165,6 +165,14 @@ impl Outbox {
         });
     }
 
+    /// Removes the message that opens this alert, if it is still waiting.
+    pub(super) fn withdraw_opening(&mut self, alert: &Alert) {
+        self.queue.retain(|Message { notification, .. }| {
+            notification.kind != NotificationKind::Opened || notification.data.first.iter().any(|it| it.id != alert.id)
+        });
+        self.refused.retain(|refused| self.queue.iter().any(|queued| queued.id == refused.id));
+    }
+
     pub(super) fn push_test(&mut self, test: &Message, now: UnixTime) -> Result<(), &'static str> {
         if self.test.is_none() && self.is_at_limit(now) {
             return Err("it has reached its limit of messages; try again later");

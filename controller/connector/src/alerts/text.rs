@@ -16,6 +16,9 @@ pub(crate) fn title(notification: &Notification) -> String {
         (NotificationKind::Digest, _) => format!("Digest of {}", pluralize(count, "alert")),
         (_, [alert]) => line(alert),
         (NotificationKind::Opened, [first, ..]) => format!("{count} {things}: {}", first.finding.name),
+        (NotificationKind::Resolved, all @ [first, ..]) if all.iter().any(has_expired) => {
+            format!("Closed: {count} {things}: {}", first.finding.name)
+        }
         (NotificationKind::Resolved, [first, ..]) => format!("Resolved: {count} {things}: {}", first.finding.name),
     }
 }
@@ -52,8 +55,14 @@ fn line(alert: &Alert) -> String {
     match alert.ended_at {
         None => headline,
         Some(_) if is_of_removed_node(alert) => format!("Closed, node removed: {headline}"),
+        Some(_) if has_expired(alert) => format!("Closed, not seen to succeed: {headline}"),
         Some(at) => format!("Resolved after {}: {headline}", format_duration(at.since(alert.since))),
     }
+}
+
+/// The controller's clock may be a little ahead of ours.
+fn has_expired(alert: &Alert) -> bool {
+    alert.ended_at.zip(alert.finding.expires_at).is_some_and(|(ended, expires)| expires.since(ended).as_secs() < 60)
 }
 
 fn is_of_removed_node(alert: &Alert) -> bool {
@@ -65,6 +74,7 @@ fn explain(alert: &Alert) -> String {
     match alert.ended_at {
         None => format!("{}{}", subject.unwrap_or_default(), escape(text)),
         Some(_) if is_of_removed_node(alert) => "The controller no longer lists this node.".to_owned(),
+        Some(_) if has_expired(alert) => "The job has not succeeded since, but is too old to be reported.".to_owned(),
         Some(at) => format!("The problem began at {} and ended at {at}.", alert.since),
     }
 }

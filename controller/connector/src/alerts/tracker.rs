@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use lucia_people::api::alerts::kinds::{AlertName, Severity};
+use lucia_people::api::alerts::kinds::{AlertKind, AlertName, Severity};
 use lucia_people::api::alerts::{Alert, Notification, ReceiverName};
 use lucia_people::api::connector::SITE_FINDINGS_MAX;
 use lucia_people::text::name_order::natural_sort_key;
@@ -13,12 +13,10 @@ use lucia_proto::base::limits::MACHINES_MAX;
 use lucia_proto::base::time::UnixTime;
 use serde::{Deserialize, Serialize};
 
-use super::conditions::{Condition, Delays, Observation};
+use super::conditions::{Condition, Delays, Observation, TOGETHER_WITHIN};
 
 /// This many alerts of one name share a message.
 pub(super) const GROUP_MIN: usize = 5;
-/// Nodes that fail together had their last heartbeats within this time.
-const OPENING_WINDOW: Duration = Duration::from_secs(60);
 /// Beyond these, only critical alerts are tracked, so that no node and no controller can fill the memory.
 const PER_NODE_MAX: usize = 24;
 const NOT_CRITICAL_MAX: usize = 2 * MACHINES_MAX;
@@ -49,11 +47,22 @@ impl Tracker {
         self.0.retain(|_, tracked| tracked.due_at.is_none());
     }
 
-    /// Returns how many alerts have opened, and those that have closed.
-    pub(super) fn update(&mut self, observation: &Observation, delays: Delays, now: UnixTime) -> (usize, Vec<Tracked>) {
+    /// Returns how many alerts have opened, and those that have closed. Every node gets its full delay again from
+    /// `cut_off_at`, when the site was last seen to be cut off.
+    pub(super) fn update(
+        &mut self,
+        observation: &Observation,
+        cut_off_at: Option<UnixTime>,
+        delays: Delays,
+        now: UnixTime,
+    ) -> (usize, Vec<Tracked>) {
         self.0.values_mut().for_each(|tracked| tracked.is_present = false);
         for condition in &observation.conditions {
             self.record_condition(condition, delays, now);
+        }
+        let offline = AlertKind::Offline.name();
+        for tracked in self.0.values_mut().filter(|one| one.due_at.is_some() && one.alert.finding.name == offline) {
+            tracked.due_at = tracked.due_at.max(cut_off_at.map(|at| at.plus(delays.offline)));
         }
         // A failed poll must not restart a problem's delay, or a controller that fails now and then would hide it.
         let is_briefly_unknown = |one: &Tracked| {
@@ -69,7 +78,7 @@ impl Tracker {
             alert.node.iter_mut().for_each(|node| node.removed = is_removed);
         }
 
-        let opening = self.keys_due(now, OPENING_WINDOW, |tracked| tracked.due_at.filter(|_| tracked.is_present));
+        let opening = self.keys_due(now, TOGETHER_WITHIN, |tracked| tracked.due_at.filter(|_| tracked.is_present));
         for (key, tracked) in self.0.iter_mut().filter(|(key, _)| opening.contains(*key)) {
             tracked.alert.id = Digest::of(format!("{key} {}", tracked.alert.since).as_bytes());
             tracked.due_at = None;
@@ -182,8 +191,13 @@ impl Tracker {
 
 impl Tracked {
     fn closes_at(&self, delays: Delays) -> Option<UnixTime> {
-        self.alert.ended_at.map(|at| at.plus(delays.recovery))
+        // Its first message has probably not got out, and this one can still take its place.
+        self.alert.ended_at.map(|at| if is_cut_off(&self.alert) { at } else { at.plus(delays.recovery) })
     }
+}
+
+pub(crate) fn is_cut_off(alert: &Alert) -> bool {
+    alert.finding.name == AlertKind::SiteCutOff.name()
 }
 
 /// Returns the alert's node, name and subject. A problem that returns gets a new alert with the same key.
@@ -201,7 +215,6 @@ pub(super) fn display_order(alert: &Alert) -> impl Ord + use<> {
 #[cfg(test)]
 mod tests {
     use lucia_people::api::alerts::findings::AlertFinding;
-    use lucia_people::api::alerts::kinds::AlertKind;
 
     use super::*;
 

@@ -147,7 +147,7 @@ fn offline_node_that_then_flaps_causes_two_messages() {
 
 #[test]
 fn three_hundred_nodes_cause_two_messages() {
-    let mut world = AlertWorld::new(300);
+    let mut world = AlertWorld::new(302);
     world.run(MINUTE);
     world.silent = 300;
     assert_eq!(world.run(12 * MINUTE), ["300 nodes: offline"]);
@@ -159,9 +159,74 @@ fn three_hundred_nodes_cause_two_messages() {
     }
     assert_eq!(world.run(7 * MINUTE), ["Resolved: 300 nodes: offline"]);
 
-    let mut few = AlertWorld::new(4);
+    let mut few = AlertWorld::new(5);
     few.silent = 4;
     assert_eq!(few.run(12 * MINUTE).len(), 4);
+}
+
+#[test]
+fn site_that_loses_its_network_sends_one_message() {
+    for (nodes, minutes, filter) in [(2, 5, ""), (30, 5, "only = ['offline']"), (4, 60, "labels = 'role=db'")] {
+        let mut world = AlertWorld::with_receivers(nodes, &[("phone", filter)]);
+        world.run(MINUTE);
+        (world.silent, world.failing) = (world.nodes.len(), Some("phone"));
+        world.run(minutes * MINUTE);
+        // The nodes' retries fall due one after the other, and the receiver's too.
+        world.silent /= 2;
+        world.run(MINUTE);
+        world.failing = None;
+        world.run(6 * MINUTE);
+        world.silent = 0;
+        world.run(HOUR);
+        let [(.., Message { notification, .. })] = &world.sent[..] else { panic!("{:?}", world.sent) };
+        let alert = &notification.data.first[0];
+        assert_eq!((&alert.finding.name, &alert.node), (&AlertKind::SiteCutOff.name(), &None));
+        assert!(
+            alert.since.since(START).as_secs().abs_diff(MINUTE) <= 30
+                && body(notification).contains(&alert.since.to_string())
+        );
+    }
+}
+
+#[test]
+fn node_that_stays_away_after_a_cut_off_alerts() {
+    let mut world = AlertWorld::new(3);
+    world.silent = 3;
+    assert_eq!(world.run(HOUR), ["site cut off"]);
+    world.silent = 1;
+    assert_eq!(world.run(9 * MINUTE), ["Resolved after 1 h: site cut off"]);
+    assert_eq!(world.run(2 * MINUTE), ["web-1: offline"]);
+}
+
+#[test]
+fn alert_closes_only_when_its_own_subject_is_well() {
+    use AlertKind::{DiskFull, DiskUnmeasured, OrderFailed, ServicesFailed};
+    // The first of each pair of alerts is as 0.4.0 stored it, or has become unknown.
+    for (first, second) in [
+        ((ServicesFailed, None), (ServicesFailed, Some("a.service"))),
+        ((OrderFailed, Some("exec")), (OrderFailed, Some("exec sh script 01234567 as root"))),
+        ((DiskFull, Some("/srv")), (DiskUnmeasured, Some("/srv"))),
+    ] {
+        let mut world = AlertWorld::new(1);
+        for (problem, summary) in [(first, "first"), (second, "second")] {
+            world.nodes[0].findings = AlertFinding::new(problem.0, problem.1, summary, "text").into_iter().collect();
+            world.restart_connector();
+            assert_eq!(world.run(HOUR), [format!("web-1: {summary}")]);
+        }
+        world.set_problem(0, None);
+        assert_eq!(world.run(HOUR).len(), 2);
+    }
+}
+
+#[test]
+fn failure_that_grows_old_is_not_called_resolved() {
+    let mut world = AlertWorld::new(1);
+    let expires_at = Some(START.plus(Duration::from_secs(HOUR)));
+    world.nodes[0].findings =
+        [AlertFinding { expires_at, ..finding(AlertKind::OrderFailed, "backup") }].into_iter().collect();
+    assert_eq!(world.run(HOUR), ["web-1: backup"]);
+    world.set_problem(0, None);
+    assert_eq!(world.run(HOUR), ["Closed, not seen to succeed: web-1: backup"]);
 }
 
 #[test]

@@ -10,7 +10,9 @@ use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::UnitName;
 use lucia_proto::base::text::{escape, parse_duration};
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::node::logs::{BadLogSource, LOG_LINES_MAX, LineCount, LogLine, LogPriority, LogSource, Logs};
+use lucia_proto::node::logs::{
+    BadLogSource, LOG_LINES_MAX, LineCount, LogLine, LogPriority, LogSource, Logs, SearchText,
+};
 use lucia_proto::node::queries::QueryKind;
 use lucia_proto::node::services::{Services, UnitList};
 use tokio::time::{Instant, sleep};
@@ -50,7 +52,7 @@ Examples:
   luciactl logs web-1 kernel
   luciactl logs web-1 nginx
   luciactl logs --node web-1 container:shop --follow
-  luciactl logs web-1 ssh -n 5000 --since 2h --grep failed")]
+  luciactl logs web-1 ssh --since 2h --grep failed")]
 #[command(override_usage = "luciactl logs [OPTIONS] <NODE|--node NODE> [SOURCE]")]
 pub(crate) struct LogsArgs {
     /// The node's hostname, or a unique prefix of its id or code.
@@ -77,9 +79,9 @@ pub(crate) struct LogsArgs {
     /// Keep printing new lines, also across restarts of the service, the node and the controller.
     #[arg(long, short)]
     follow: bool,
-    /// Of the fetched lines, print only those that contain this text, ignoring case.
+    /// Show only entries that contain this text, ignoring case. The node searches its whole log, or the chosen time.
     #[arg(long, value_name = "TEXT")]
-    grep: Option<String>,
+    grep: Option<SearchText>,
 }
 
 impl LogsArgs {
@@ -125,11 +127,11 @@ pub(super) async fn show_logs(at: &Invocation, args: LogsArgs) -> Result<(), Fai
         priority: *priority,
         since: *since,
         until: *until,
+        grep: args.grep.clone(),
         position: None,
     };
-    let wanted = args.grep.as_deref().unwrap_or_default().to_lowercase();
     let mut page = client.query_node(&node, QueryKind::Logs, &body, |view| view.logs).await?;
-    let printed = print_matching_lines(&page, &wanted, session.out.json)?;
+    print_lines(&page, session.out.json)?;
     // A unit that is followed may start later, and one that is gone may have lines at other times.
     if let LogSource::Unit(unit) = &source
         && page.lines.is_empty()
@@ -139,6 +141,7 @@ pub(super) async fn show_logs(at: &Invocation, args: LogsArgs) -> Result<(), Fai
         require_unit(client, &node, name, unit).await?;
     }
     match page.lines.first() {
+        None if args.grep.is_some() => print_note(&format!("No lines of {source} match.")),
         None if priority.is_some() || since.or(*until).is_some() => {
             print_note(&format!("No lines of {source} match the time or the priority."))
         }
@@ -148,13 +151,9 @@ pub(super) async fn show_logs(at: &Invocation, args: LogsArgs) -> Result<(), Fai
         Some(first) if page.more => {
             print_note(&format!("Only the newest 96 KiB fit. For earlier lines, use --until {}", first.at))
         }
-        Some(first) if since.is_some() && page.lines.len() >= lines.get() => print_note(&format!(
-            "These are the newest lines, from {} on. Fetch more with -n, or use --until.",
-            first.at
-        )),
-        Some(_) if !printed => {
-            print_note(&format!("None of the last {} lines matches. Fetch more with -n.", page.lines.len()))
-        }
+        Some(first) if (since.is_some() || args.grep.is_some()) && page.lines.len() >= lines.get() => print_note(
+            &format!("These are the newest lines, from {} on. Fetch more with -n, or use --until.", first.at),
+        ),
         Some(_) => {}
     }
     if !args.follow {
@@ -168,7 +167,7 @@ pub(super) async fn show_logs(at: &Invocation, args: LogsArgs) -> Result<(), Fai
         }
         body.position = Some(page.position);
         page = fetch_page_with_retries(client, &node, &body).await?;
-        print_matching_lines(&page, &wanted, session.out.json)?;
+        print_lines(&page, session.out.json)?;
     }
 }
 
@@ -210,20 +209,19 @@ pub(super) async fn fetch_page_with_retries(client: &Client, node: &NodeId, body
     }
 }
 
-/// Returns whether it printed anything.
-fn print_matching_lines(page: &LogView, lowercase_filter: &str, json: bool) -> Result<bool, Failure> {
+fn print_lines(page: &LogView, json: bool) -> Result<(), Failure> {
     let mut out = String::new();
     match (page.restarted, json) {
         (true, true) => out += "{\"restarted\":true}\n",
         (true, false) => print_note("The log was recreated or rotated. Lines may be missing."),
         (false, _) => {}
     }
-    for LogLine { at, text } in page.lines.iter().filter(|line| line.text.to_lowercase().contains(lowercase_filter)) {
+    for LogLine { at, text } in page.lines.iter() {
         // An honest controller has escaped it already.
         let text = text.split('\t').map(escape).collect::<Vec<_>>().join("\t");
         out += &if json { to_json(&LogLine { at: *at, text })? } else { format!("{at} {text}") };
         out.push('\n');
     }
     write_stdout(out.as_bytes())?;
-    Ok(!out.is_empty())
+    Ok(())
 }

@@ -64,7 +64,7 @@ enum UpdatesVerb {
     /// Check for updates now, and wait for the new counts.
     ///
     /// Nodes check by themselves every 6 hours, and refresh their lists on request at most every 10 minutes. In between they
-    /// count again after a failed check or a change of packages. It exits with 2 if a node could not check.
+    /// count again after a failed check or a change of packages. It exits with 2 if a node could not check, or did not count again.
     #[command(after_help = "Examples:\n  luciactl updates check web-1\n  luciactl updates check --all")]
     #[command(mut_group("NodeChoice", |nodes| nodes.required(true)))]
     Check(NodeChoice),
@@ -144,7 +144,7 @@ fn format_fleet_updates(view: &UpdatesView, screen: Screen) -> String {
         };
         vec![
             plain_cell(&line.hostname),
-            count(line.security_count, Tone::Bad),
+            line.known_security_count().map_or_else(|| plain_cell("-"), |known| count(known, Tone::Bad)),
             count(line.count, Tone::Attention),
             if line.restart_required { ("needed".to_owned(), Tone::Attention) } else { plain_cell("-") },
             plain_cell_or(
@@ -218,7 +218,7 @@ async fn check_for_updates(session: &Session, args: &NodeChoice) -> Result<(), F
     if open.len() > recent.len() {
         print_note(&format!("Checking {}...", pluralize((open.len() - recent.len()) as u64, "node")));
     }
-    if let Some(names) = abbreviated_list(recent, false) {
+    if let Some(names) = abbreviated_list(recent.iter().copied(), false) {
         print_note(&format!(
             "Not checked again: {names}. This is the earlier result, since the last check was less than 10 minutes ago."
         ));
@@ -240,10 +240,9 @@ async fn check_for_updates(session: &Session, args: &NodeChoice) -> Result<(), F
     }
     view.nodes.retain(|line| chosen.iter().any(|node| node.node_id == line.node_id));
     session.out.print(&view, || format_fleet_updates(&view, session.out.screen))?;
-    let missing = view
-        .nodes
-        .iter()
-        .filter(|line| has_failed(line) || open.contains_key(&line.node_id) || refused.contains(&&line.node_id));
+    let was_skipped = |line: &UpdatesLine| refused.contains(&&line.node_id) || recent.contains(&&line.hostname);
+    let missing =
+        view.nodes.iter().filter(|line| has_failed(line) || open.contains_key(&line.node_id) || was_skipped(line));
     abbreviated_list(missing.map(|line| &line.hostname), false)
         .map_or(Ok(()), |names| Err(UpdatesError::NotChecked(names).into()))
 }

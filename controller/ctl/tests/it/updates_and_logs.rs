@@ -115,7 +115,7 @@ fn check_waits_for_the_new_count() {
     for (started, polls, status, count) in [
         (true, vec![old(), serve_updates(&world, "Idle", 7, 0)], 0, 7),
         (true, vec![serve_updates(&world, "Failed", 2, 60)], 2, 2),
-        (false, vec![old()], 0, 2),
+        (false, vec![old()], 2, 2),
     ] {
         let check = serve_query(
             &world.node,
@@ -363,7 +363,7 @@ fn follow_prints_each_line_once_across_outages() {
     let (site, one) = (Workstation::alice(&world, 1), &world.node);
     let line = |text: &str| format!(r#"{{"at":"2026-01-01T00:00:00Z","text":"{text}"}}"#);
     let page = |text, position: &str, restarted: bool| {
-        let lines = [line(text), line("other")].join(",");
+        let lines = line(text);
         serve_query(
             one,
             200,
@@ -398,7 +398,7 @@ fn follow_prints_each_line_once_across_outages() {
     );
     for (call, position) in server.finish()[2..].iter().zip(["a", "a", "a", "b"]) {
         let wanted = format!(
-            r#"{{"source":"nginx.service","lines":5000,"since":"2026-01-01T08:30:00Z","position":"{position}"}}"#
+            r#"{{"source":"nginx.service","lines":5000,"since":"2026-01-01T08:30:00Z","grep":"get","position":"{position}"}}"#
         );
         assert_eq!(parse_json::<QueryForm>(&call.body).body, wanted);
     }

@@ -11,6 +11,7 @@ use lucia_proto::base::ids::{NodeId, StartId};
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::agent::{EXTENSIONS, STALE_USAGE, SupportedKinds};
+use lucia_proto::node::faults::FAULTS;
 use lucia_proto::node::heartbeat::{Heartbeat, HeartbeatFields, HeartbeatReply};
 use lucia_proto::node::report::{NodeCall, Purpose};
 use lucia_proto::node::requests::REQUESTS;
@@ -125,6 +126,9 @@ impl Fleet {
         }
         if caller != CallerKind::Refused && [EXTENSIONS, DETAILS].iter().all(|name| heartbeat.features.has(name)) {
             extensions = extensions.with(DETAILS, "1");
+            if heartbeat.features.has(FAULTS) {
+                extensions = extensions.with(FAULTS, "1");
+            }
         }
         if allowed == AllowedCalls::Withdrawing && heartbeat.features.has(EXTENSIONS) {
             extensions = extensions.with(REMOVED, "1");
@@ -167,7 +171,7 @@ impl Fleet {
             state.samples.add_heartbeat(&heartbeat, now);
             state.means.add_heartbeat(&heartbeat, now);
         }
-        record.last_heartbeat = Some(with_last_known_disks(heartbeat, record.last_heartbeat.as_ref()));
+        record.last_heartbeat = Some(with_last_known_details(heartbeat, record.last_heartbeat.as_ref()));
         state.managed = true;
         Ok(accepted)
     }
@@ -179,9 +183,9 @@ impl Fleet {
     }
 }
 
-/// An agent leaves out its disks until a reply has asked for them, so after each start and each failed call. The
+/// An agent leaves out its details until a reply has asked for them, so after each start and each failed call. The
 /// root file system is in every heartbeat.
-fn with_last_known_disks(heartbeat: Heartbeat, former: Option<&Heartbeat>) -> Heartbeat {
+fn with_last_known_details(heartbeat: Heartbeat, former: Option<&Heartbeat>) -> Heartbeat {
     let is_left_out = heartbeat.usage.is_none() && heartbeat.features.has(DETAILS);
     let Some(known) = former.and_then(|former| former.usage.as_ref()).filter(|_| is_left_out) else { return heartbeat };
     let root = heartbeat.storage_total_bytes.zip(heartbeat.storage_available_bytes);
@@ -189,6 +193,12 @@ fn with_last_known_disks(heartbeat: Heartbeat, former: Option<&Heartbeat>) -> He
         Some((total_bytes, available_bytes)) => DiskUsage { total_bytes, available_bytes, ..disk },
         None => disk,
     });
-    let usage = Some(UsageDetail { disks: disks.collect(), ..UsageDetail::default() });
-    HeartbeatFields { usage, ..(*heartbeat).clone() }.try_into().unwrap_or(heartbeat)
+    let usage = Some(UsageDetail { disks: disks.collect(), faults: known.faults.clone(), ..UsageDetail::default() });
+    let mut updates = heartbeat.updates.clone();
+    if let Some((new, old)) = updates.as_mut().zip(former.and_then(|former| former.updates.as_ref()))
+        && new.checked_at == old.checked_at
+    {
+        new.detail = new.detail.take().or_else(|| old.detail.clone());
+    }
+    HeartbeatFields { usage, updates, ..(*heartbeat).clone() }.try_into().unwrap_or(heartbeat)
 }

@@ -8,7 +8,7 @@ use lucia_people::api::host_api::{NodeLine, NodeOrderStatus, NodeView, Rename, S
 use lucia_people::api::runtime::RuntimeView;
 use lucia_people::api::stacks::NodeStacks;
 use lucia_people::api::updates::{UpdatesLine, UpdatesView};
-use lucia_people::diagnosis::RefusedOrder;
+use lucia_people::diagnosis::{RefusedOrder, has_update_findings};
 use lucia_people::text::name_order::natural_sort_key;
 use lucia_proto::base::bounded::Label;
 use lucia_proto::base::digest::Digest;
@@ -18,7 +18,7 @@ use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::journal::{FrozenRow, Journal, MachineRow};
 use lucia_proto::node::agent::{self, AgentVersion};
 use lucia_proto::node::agent_update::UpdateStage;
-use lucia_proto::node::heartbeat::{DirectoryReport, Runtime, UpdateState, Updates};
+use lucia_proto::node::heartbeat::{DirectoryReport, Runtime, Updates};
 use lucia_proto::node::interface::LocalInterface;
 use lucia_proto::node::inventory::HardwareInventory;
 use lucia_proto::node::phase::MachinePhase;
@@ -57,7 +57,7 @@ pub struct ServerRow {
     pub orders: Option<NodeOrderStatus>,
     /// Orders for it that were refused.
     pub refused: Vec<RefusedOrder>,
-    /// Its last update check, if that failed.
+    /// Its last update check, if that failed or its counts leave something out.
     pub failed_check: Option<Updates>,
     /// What its last heartbeat said about its software.
     pub software: Option<Software>,
@@ -211,8 +211,7 @@ impl Fleet {
                     (state.samples.latest_within_hour(now), state.samples.five_minute_load_means(now));
                 let directory = state.last_heartbeat().and_then(|heartbeat| heartbeat.directory.clone());
                 let report = state.last_heartbeat().and_then(|heartbeat| heartbeat.orders.clone());
-                let failed_check =
-                    state.package_updates().filter(|updates| updates.state == UpdateState::Failed).cloned();
+                let failed_check = state.package_updates().filter(|updates| has_update_findings(updates)).cloned();
                 let software = state.last_heartbeat().map(|heartbeat| Software {
                     os: heartbeat.os_version.to_string(),
                     agent: agent::reported_version(&heartbeat.extensions),

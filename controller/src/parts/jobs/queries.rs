@@ -12,7 +12,7 @@ use lucia_proto::base::ids::{NodeId, RequestId};
 use lucia_proto::base::json;
 use lucia_proto::base::limits::{JSON_DEPTH_MAX, RESULTS_CALL_MAX};
 use lucia_proto::base::text::escape;
-use lucia_proto::node::logs::LogPage;
+use lucia_proto::node::logs::{LOG_SEARCH, LogPage, Logs};
 use lucia_proto::node::queries::{Query, QueryAnswer, QueryBody, QueryKind, QueryRefusal};
 use lucia_proto::node::requests::REQUESTS;
 use serde::de::DeserializeOwned;
@@ -69,7 +69,8 @@ impl Jobs {
         if !self.fleet.contains_node(node) {
             return Err(Refusal::unknown_node(node));
         }
-        QueryBody::parse(kind, &body).map_err(|error| Refusal::invalid_input(format!("body: {error}.")))?;
+        let parsed =
+            QueryBody::parse(kind, &body).map_err(|error| Refusal::invalid_input(format!("body: {error}.")))?;
         match self
             .fleet
             .delivery_wait_reason(node, false, |features| features.has(REQUESTS) && features.has(kind.as_str()))
@@ -83,6 +84,14 @@ impl Jobs {
                     format!("The node is offline. See luciactl why {node}"),
                 ));
             }
+        }
+        if matches!(parsed, QueryBody::Logs(Logs { grep: Some(_), .. }))
+            && self.fleet.delivery_wait_reason(node, false, |features| features.has(LOG_SEARCH))
+                == Some(WaitReason::OldAgent)
+        {
+            let message = "Nothing was searched: the node's agent is too old for that. Update it with luciactl agents \
+                           update, or search its last lines yourself: luciactl logs NODE -n 5000 | grep -i TEXT";
+            return Err(Refusal::new(Code::AskFailed, message));
         }
         let word = kind.as_str().parse().map_err(|_| query_refusal(kind, QueryRefusal::Unknown))?;
         Ok(Query { id: RequestId::from_random(*random::bytes()?), kind: word, body })

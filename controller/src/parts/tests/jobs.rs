@@ -1,5 +1,6 @@
 //! A node of this version that waits, takes jobs and reports on them.
 
+mod faults;
 mod files;
 mod long_polls;
 mod monitoring;

@@ -7,7 +7,7 @@ use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::heartbeat::{Message, UpdateState, Updates};
 use lucia_proto::node::liveness::Liveness;
-use lucia_proto::node::updates::PackageText;
+use lucia_proto::node::updates::{PackageText, UpdateGaps};
 use serde::{Deserialize, Serialize};
 
 /// How many characters of a node's message the table shows. The node's own view has the full text.
@@ -46,6 +46,8 @@ pub struct UpdatesLine {
     pub security_count: u32,
     /// Packages that are held or kept back.
     pub kept_back: u32,
+    /// What the counts leave out; absent if its agent has not reported that.
+    pub gaps: Option<UpdateGaps>,
     /// Whether it needs a reboot.
     pub restart_required: bool,
     /// Other programs that upgrade it.
@@ -84,6 +86,7 @@ impl UpdatesLine {
             count: updates.map_or(0, |updates| updates.count),
             security_count: updates.map_or(0, |updates| updates.security_count),
             kept_back: detail.map_or(0, |detail| detail.kept_back.count),
+            gaps: detail.and_then(|detail| detail.gaps.clone()),
             restart_required: updates.is_some_and(|updates| updates.restart_required),
             other_upgraders: detail.map(|detail| detail.other_upgraders.to_vec()).unwrap_or_default(),
             message: updates.and_then(|updates| shorten(updates.message.as_ref()?.as_str())),
@@ -96,10 +99,18 @@ impl UpdatesLine {
         self.activity.is_some_and(|state| is_count_known(self.checked_at, self.count, state, self.message.is_some()))
     }
 
+    /// Returns its count of security updates, unless that is zero only because it has no source for them.
+    #[must_use]
+    pub fn known_security_count(&self) -> Option<u32> {
+        let lacks_source = self.gaps.as_ref().is_some_and(|gaps| gaps.lacks_security_source);
+        Some(self.security_count).filter(|count| self.has_known_count() && (*count > 0 || !lacks_source))
+    }
+
     /// Returns a key that sorts the worst first.
     #[must_use]
     pub fn sort_key(&self) -> impl Ord + use<> {
         let failed = self.activity == Some(UpdateState::Failed);
-        Reverse((failed, self.security_count, self.restart_required, self.count, self.checked_at.is_none()))
+        let has_gap = self.gaps.as_ref().is_some_and(|gaps| gaps.lacks_security_source || gaps.blocked_fixes.count > 0);
+        Reverse((failed, self.security_count, has_gap, self.restart_required, self.count, self.checked_at.is_none()))
     }
 }

@@ -124,6 +124,20 @@ fn running_update_is_mentioned_before_the_node_reports_it() {
 }
 
 #[test]
+fn only_the_same_job_clears_its_failure() {
+    let job =
+        |(kind, about, stage)| draft_with(kind, &format!(r#""about":"{about}","stages":[{{NODE,"stage":"{stage}"}}]"#));
+    let view = view(HEALTHY, NO_SAMPLES);
+    for (kind, later, count) in
+        [("exec", "backup", 0), ("exec", "other", 1), ("restart-service", "other", 1), ("restart", "other", 0)]
+    {
+        let drafts = [(kind, later, "done"), (kind, "backup", "failed")].map(job);
+        let failed = crate::api::alerts::findings::failed_jobs_by_node(&drafts, view.server_time);
+        assert_eq!(failed.len(), count, "{kind} {later}");
+    }
+}
+
+#[test]
 fn later_job_of_its_kind_clears_a_refusal() {
     let answer =
         |kind, refused| draft_with(kind, &format!(r#""outcomes":[{{NODE,"at":"2026-11-29T19:30:00Z"{refused}}}]"#));

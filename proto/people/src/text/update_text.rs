@@ -6,7 +6,7 @@ use lucia_proto::base::text::{escape, format_duration, pluralize};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::heartbeat::{UpdateState, Updates};
 use lucia_proto::node::liveness::Liveness;
-use lucia_proto::node::updates::{KeptBack, KeptBackReason, PackageChange, UpdatesResult};
+use lucia_proto::node::updates::{KeptBack, KeptBackReason, PackageChange, PackageText, UpdateGaps, UpdatesResult};
 
 use crate::api::updates::{UpdatesLine, is_count_known};
 use crate::api::waves::WaveRules;
@@ -18,17 +18,36 @@ pub type UpdateSections = Vec<(&'static str, Vec<String>)>;
 #[must_use]
 pub fn describe_update_count(updates: Option<&Updates>) -> String {
     let Some(updates) = updates else { return "not checked yet".to_owned() };
+    let gaps = updates.detail.as_ref().and_then(|detail| detail.gaps.as_ref());
     let pending = match (updates.checked_at, updates.count) {
         (None, _) => "not checked yet".to_owned(),
         (at, count) if !is_count_known(at, count, updates.state, updates.message.is_some()) => {
             "updates unknown".to_owned()
         }
+        (_, 0) if describe_gaps(gaps).next().is_some() => "no installable updates".to_owned(),
         (_, 0) => "no updates".to_owned(),
+        (_, count) if updates.security_count == 0 && describe_gaps(gaps).next().is_some() => {
+            pluralize(count.into(), "update")
+        }
         (_, count) => format!("{} ({} security)", pluralize(count.into(), "update"), updates.security_count),
     };
-    let parts =
-        [Some(pending.as_str()), activity_label(updates.state), updates.restart_required.then_some("reboot needed")];
-    parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
+    let states = [activity_label(updates.state), updates.restart_required.then_some("reboot needed")];
+    let states = states.into_iter().flatten().map(str::to_owned);
+    std::iter::once(pending).chain(describe_gaps(gaps)).chain(states).collect::<Vec<_>>().join(", ")
+}
+
+/// Says which security updates the counts leave out.
+fn describe_gaps(gaps: Option<&UpdateGaps>) -> impl Iterator<Item = String> {
+    let blocked = gaps.map(|gaps| gaps.blocked_fixes.count).filter(|count| *count > 0);
+    let blocked = blocked.map(|count| format!("{} blocked", pluralize(count.into(), "security update")));
+    blocked.into_iter().chain(gaps.filter(|gaps| gaps.lacks_security_source).map(|_| "no security source".to_owned()))
+}
+
+fn describe_services_to_restart(services: Option<&Counted<PackageText, 16>>) -> Vec<String> {
+    services.map_or_else(
+        || vec!["unknown without needrestart on the node".to_owned()],
+        |services| lines_with_remainder(services, ToString::to_string),
+    )
 }
 
 const fn activity_label(state: UpdateState) -> Option<&'static str> {
@@ -49,11 +68,16 @@ pub fn update_check_sections(updates: &Updates, now: UnixTime) -> UpdateSections
         ("Note", updates.message.iter().map(ToString::to_string).collect()),
         ("Checked", updates.checked_at.into_iter().map(ago).collect()),
         ("Lists refreshed", detail.lists_from.into_iter().map(ago).collect()),
+        ("Security blocked", lines_with_remainder(&detail.gaps.unwrap_or_default().blocked_fixes, describe_kept_back)),
         ("Kept back", lines_with_remainder(&detail.kept_back, describe_kept_back)),
         ("Newer kernel", detail.newer_kernel.iter().map(ToString::to_string).collect()),
         (
             "Services to restart",
-            lines_with_remainder(&detail.services_to_restart.unwrap_or_default(), ToString::to_string),
+            updates
+                .detail
+                .iter()
+                .flat_map(|it| describe_services_to_restart(it.services_to_restart.as_ref()))
+                .collect(),
         ),
         ("Also upgraded by", detail.other_upgraders.iter().map(ToString::to_string).collect()),
     ])
@@ -72,10 +96,7 @@ pub fn install_result_sections(result: &UpdatesResult) -> UpdateSections {
         ("Added", lines_with_remainder(&result.added, change)),
         ("Kept back", lines_with_remainder(&result.kept_back, describe_kept_back)),
         ("Config to review", lines_with_remainder(&result.config_files, ToString::to_string)),
-        (
-            "Services to restart",
-            lines_with_remainder(&result.services_to_restart.clone().unwrap_or_default(), ToString::to_string),
-        ),
+        ("Services to restart", describe_services_to_restart(result.services_to_restart.as_ref())),
         ("Reboot", result.restart_required.then(|| "needed".to_owned()).into_iter().collect()),
     ])
 }
@@ -130,7 +151,13 @@ impl UpdatesLine {
             (self.kept_back > 0).then(|| format!("{} kept back", self.kept_back)),
         ];
         let others = self.other_upgraders.iter().map(|name| escape(name.as_str()));
-        notes.into_iter().flatten().chain(others).collect::<Vec<_>>().join(", ")
+        notes
+            .into_iter()
+            .flatten()
+            .chain(describe_gaps(self.gaps.as_ref()))
+            .chain(others)
+            .collect::<Vec<_>>()
+            .join(", ")
     }
 }
 
@@ -138,12 +165,12 @@ impl UpdatesLine {
 #[must_use]
 pub fn describe_totals(nodes: &[UpdatesLine]) -> String {
     let count = |has: fn(&UpdatesLine) -> bool| nodes.iter().filter(|node| has(node)).count();
-    let unchecked = count(|node| !node.has_reliable_counts());
+    let unchecked = count(|node| node.known_security_count().is_none());
     format!(
         "{}: {} with updates, {} with security updates, {} to reboot{}.",
         pluralize(nodes.len() as u64, "node"),
         count(|node| node.count > 0),
-        count(|node| node.security_count > 0),
+        count(|node| node.security_count > 0 || node.gaps.as_ref().is_some_and(|gaps| gaps.blocked_fixes.count > 0)),
         count(|node| node.restart_required),
         if unchecked > 0 { format!(", {unchecked} unknown") } else { String::new() },
     )

@@ -218,6 +218,7 @@ impl StackLogsArgs {
                         priority: None,
                         since: self.since,
                         until: None,
+                        grep: None,
                         position: None,
                     };
                     containers.push(ContainerLog { node_id: &host.node_id, node: &host.hostname, service, query });

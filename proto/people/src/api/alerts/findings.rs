@@ -7,7 +7,10 @@ use lucia_proto::base::bounded::Text;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::text::{escape, pluralize};
 use lucia_proto::base::time::UnixTime;
+use lucia_proto::node::heartbeat::UpdateState;
 use lucia_proto::node::phase::MachinePhase;
+use lucia_proto::node::usage::UsageDetail;
+use lucia_proto::orders::OrderKind;
 use serde::{Deserialize, Serialize};
 
 use super::kinds::{AlertKind, AlertName, Severity};
@@ -17,7 +20,7 @@ use crate::api::host_api::{NodeLine, OnboardingView};
 use crate::api::order_state::{DraftState, NodeStage};
 use crate::api::owner_api::DraftLine;
 use crate::api::updates::UpdatesLine;
-use crate::diagnosis::{Diagnosis, FROZEN_SUMMARY, Finding};
+use crate::diagnosis::{Diagnosis, FROZEN_SUMMARY, Finding, NodeFault};
 use crate::text::display::describe_order_refusal;
 
 /// A failed job is reported for this long after it was drafted, which includes the day that it may wait for its node.
@@ -39,6 +42,8 @@ pub struct AlertFinding {
     pub summary: Text<1, 128>,
     /// What is wrong, and the fix.
     pub text: Text<1, 1024>,
+    /// When it is no longer reported even if it has not been fixed.
+    pub expires_at: Option<UnixTime>,
 }
 
 impl AlertFinding {
@@ -51,6 +56,7 @@ impl AlertFinding {
             subject: subject.and_then(Text::from_str_lossy),
             summary: Text::from_str_lossy(summary)?,
             text: Text::from_str_lossy(text)?,
+            expires_at: None,
         })
     }
 
@@ -100,31 +106,74 @@ pub fn notices(
         AlertFinding::new(AlertKind::RebootRequired, None, "reboot required", &text)
     });
     let failed = failed.iter().map(|(order, stage)| {
-        let (code, kind) = (&order.code, order.kind.as_str());
-        let summary = format!("order {code} ({kind}): {}", stage.label());
+        let (code, subject) = (&order.code, job_subject(order));
+        let summary = format!("order {code} ({subject}): {}", stage.label());
         let text = format!("{summary}. See why: luciactl orders result {code}");
-        AlertFinding::new(AlertKind::OrderFailed, Some(kind), &summary, &text)
+        let finding = AlertFinding::new(AlertKind::OrderFailed, Some(&subject), &summary, &text)?;
+        Some(AlertFinding { expires_at: Some(order.at.plus(FAILURE_SHOWN_FOR)), ..finding })
     });
     security.into_iter().chain(reboot).chain(failed).flatten().collect()
 }
 
-/// Returns the kinds of alert for which a node currently reports too little, so that they neither open nor close.
+/// Returns the kinds of alert for which a node currently reports too little, so that none of them closes.
 #[must_use]
-pub fn undetermined_kinds(node: &NodeLine, updates: Option<&UpdatesLine>) -> Vec<AlertKind> {
+pub fn undetermined_kinds(
+    node: &NodeLine,
+    usage: Option<&UsageDetail>,
+    updates: Option<&UpdatesLine>,
+    diagnosis: &Diagnosis,
+) -> Vec<AlertKind> {
     let mut kinds = Vec::new();
+    if updates.and_then(UpdatesLine::known_security_count).is_none() {
+        kinds.push(AlertKind::SecurityUpdates);
+    }
     if !updates.is_some_and(UpdatesLine::has_known_count) {
-        kinds.extend([AlertKind::SecurityUpdates, AlertKind::RebootRequired]);
+        kinds.push(AlertKind::RebootRequired);
+    }
+    if updates.is_none_or(|updates| {
+        updates.activity != Some(UpdateState::Idle) && updates.activity != Some(UpdateState::Failed)
+    }) {
+        kinds.push(AlertKind::UpdateFailed);
+    }
+    if updates.is_none_or(|updates| updates.gaps.is_none()) {
+        kinds.extend([AlertKind::SecurityBlocked, AlertKind::OldLibraries]);
     }
     if node.usage_unknown {
         kinds.extend([AlertKind::DiskFull, AlertKind::MemoryFull, AlertKind::Temperature]);
     }
-    if node.systemd_unreachable {
+    let faults = usage.and_then(|usage| usage.faults.as_ref());
+    if node.usage_unknown || faults.is_none() {
+        kinds.extend([AlertKind::DiskReadOnly, AlertKind::AgentDisk]);
+    }
+    if node.systemd_unreachable || faults.is_some_and(|faults| faults.units.is_none()) {
         kinds.push(AlertKind::ServicesFailed);
     }
+    // Any subject may be among those that the node does not name.
+    kinds.extend(diagnosis.findings.iter().filter_map(|finding| match finding {
+        Finding::FailedUnits(..) | Finding::Fault(_, NodeFault::MoreUnits(_)) => Some(AlertKind::ServicesFailed),
+        Finding::Fault(_, NodeFault::MoreReadOnlyDisks(_)) => Some(AlertKind::DiskReadOnly),
+        Finding::Fault(_, NodeFault::MoreBlockedFixes(_) | NodeFault::NoSecuritySource) => {
+            Some(AlertKind::SecurityBlocked)
+        }
+        Finding::MoreDisks(_) => Some(AlertKind::DiskFull),
+        Finding::StatesUnknown(_) => Some(AlertKind::SshKeys),
+        _ => None,
+    }));
     kinds
 }
 
-/// Returns, for each node, its last ended job of each kind if that failed recently. `drafts` are newest first.
+/// Returns what a job works on. Only a later job with the same subject shows that a failure has ended.
+fn job_subject(order: &DraftLine) -> String {
+    match &order.about {
+        // The other kinds work on the node as a whole, whatever their options.
+        Some(about) if matches!(order.kind, OrderKind::Exec | OrderKind::RestartService) => {
+            format!("{} {}", order.kind.as_str(), escape(about.as_str()))
+        }
+        _ => order.kind.as_str().to_owned(),
+    }
+}
+
+/// Returns, for each node, its last ended job of each subject if that failed recently. `drafts` are newest first.
 #[must_use]
 pub fn failed_jobs_by_node(drafts: &[DraftLine], now: UnixTime) -> BTreeMap<&NodeId, Vec<(&DraftLine, NodeStage)>> {
     let (mut failed, mut seen) = (BTreeMap::<_, Vec<_>>::new(), BTreeSet::new());
@@ -133,7 +182,8 @@ pub fn failed_jobs_by_node(drafts: &[DraftLine], now: UnixTime) -> BTreeMap<&Nod
         for one in &draft.stages {
             let has_failed =
                 matches!(one.stage, NodeStage::Failed | NodeStage::Killed | NodeStage::TimedOut | NodeStage::Lost);
-            let is_latest = (has_failed || one.stage == NodeStage::Done) && seen.insert((&one.node_id, draft.kind));
+            let is_latest =
+                (has_failed || one.stage == NodeStage::Done) && seen.insert((&one.node_id, job_subject(draft)));
             if is_latest && has_failed {
                 failed.entry(&one.node_id).or_default().push((draft, one.stage));
             }

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use strum::{Display, EnumString, IntoStaticStr, VariantArray};
 
 use crate::api::labels::is_valid_name;
-use crate::diagnosis::Finding;
+use crate::diagnosis::{Finding, NodeFault};
 
 /// How urgent an alert is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Display)]
@@ -48,11 +48,12 @@ macro_rules! alert_kinds {
 }
 
 alert_kinds! {
-    Critical: Offline Frozen CertificateExpired ControllerDown WorkerDown;
-    Warning: NodeRemoved NeverSeen Certificate Directory DiskFull DiskUnmeasured UsageUnknown MemoryFull Temperature
-        OrdersPaused SshKeys UpdateFailed AgentUpdate SystemdUnreachable ServicesFailed Stack OrderFailed OrderRefused
+    Critical: SiteCutOff Offline Frozen CertificateExpired ControllerDown WorkerDown;
+    Warning: NodeRemoved NeverSeen Certificate Directory DiskFull DiskReadOnly DiskUnmeasured AgentDisk UsageUnknown MemoryFull Temperature
+        OrdersPaused SshKeys UpdateFailed
+        SecurityBlocked AgentUpdate SystemdUnreachable ServicesFailed Stack OrderFailed OrderRefused
         RejectedClone RecordConflict Failover Ca Backup ReceiverFailing MessagesDropped ConnectorFailing;
-    Info: SecurityUpdates RebootRequired Hostname SecondOwnerNeeded MachineWaiting BackupOnHost;
+    Info: SecurityUpdates RebootRequired OldLibraries Hostname SecondOwnerNeeded MachineWaiting BackupOnHost;
 }
 
 impl AlertKind {
@@ -60,6 +61,26 @@ impl AlertKind {
     #[must_use]
     pub fn name(self) -> AlertName {
         AlertName(self.to_string())
+    }
+}
+
+/// The subject that stands for those that a node has no room to name.
+const MORE: &str = "more";
+
+impl NodeFault {
+    fn alert_kind(&self) -> (AlertKind, Option<String>) {
+        let (kind, subject) = match self {
+            Self::StateDisk(_) => return (AlertKind::AgentDisk, None),
+            Self::UnknownOldLibraries => return (AlertKind::OldLibraries, None),
+            Self::ReadOnlyDisk(mount) => (AlertKind::DiskReadOnly, mount.as_str()),
+            Self::MoreReadOnlyDisks(_) => (AlertKind::DiskReadOnly, MORE),
+            Self::Unit(unit) => (AlertKind::ServicesFailed, unit.name.as_str()),
+            Self::MoreUnits(_) => (AlertKind::ServicesFailed, MORE),
+            Self::NoSecuritySource => (AlertKind::SecurityBlocked, "apt sources"),
+            Self::BlockedFix(package) => (AlertKind::SecurityBlocked, package.name.as_str()),
+            Self::MoreBlockedFixes(_) => (AlertKind::SecurityBlocked, MORE),
+        };
+        (kind, Some(subject.to_owned()))
     }
 }
 
@@ -78,7 +99,9 @@ impl Finding {
             Self::DiskFull(_, mount, _) | Self::InodesFull(_, mount, _) => {
                 return (AlertKind::DiskFull, Some(mount.to_string()));
             }
-            Self::DiskUnmeasured(..) | Self::MoreDisks(_) => AlertKind::DiskUnmeasured,
+            Self::DiskUnmeasured(_, mount) => return (AlertKind::DiskUnmeasured, Some(mount.to_string())),
+            Self::MoreDisks(_) => return (AlertKind::DiskUnmeasured, Some(MORE.to_owned())),
+            Self::Fault(_, fault) => return fault.alert_kind(),
             Self::UsageUnknown => AlertKind::UsageUnknown,
             Self::MemoryFull(_) => AlertKind::MemoryFull,
             Self::Hot(_) => AlertKind::Temperature,
@@ -89,7 +112,8 @@ impl Finding {
             }
             Self::StatesUnknown(_) => AlertKind::SshKeys,
             Self::Stack(_, problem) => return (AlertKind::Stack, Some(problem.subject())),
-            Self::UpdateCheckFailed(..) | Self::UpdateStalled(_) => AlertKind::UpdateFailed,
+            Self::UpdateCheckFailed(..) => AlertKind::UpdateFailed,
+            Self::UpdateStalled(_) => return (AlertKind::UpdateFailed, Some("installation".to_owned())),
             Self::AgentRolledBack(..) | Self::AgentTrialStuck(_) => AlertKind::AgentUpdate,
             Self::SystemdUnreachable => AlertKind::SystemdUnreachable,
             Self::FailedUnits(..) => AlertKind::ServicesFailed,

@@ -1,6 +1,7 @@
 //! Jobs under a real systemd of both suites, ordered with the real `luciactl`.
 
 mod agent_updates;
+mod findings;
 mod keys;
 mod kills;
 mod logs;

@@ -170,7 +170,7 @@ fn hidden_security_fix_is_named(fleet: &Quickstart, server: &Node) {
         sh(server, &format!("printf '{setting}\\n' >/etc/apt/{file}"));
         check_updates(fleet, server);
         sh(server, &format!("rm /etc/apt/{file}"));
-        sh(&fleet.site, "luciactl updates | grep 'web-1: .*hidden' && luciactl updates | grep '0 with security'");
+        sh(&fleet.site, "luciactl updates | grep 'web-1: .*hidden' && luciactl updates | grep '1 with security'");
     }
 }
 

@@ -40,14 +40,14 @@ fn wait_for_summary(fleet: &Quickstart, wanted: impl Fn(&Value) -> bool) -> Valu
 
 /// Restarts the agent first, since it takes only one ask in ten minutes.
 #[track_caller]
-fn check(fleet: &Quickstart) -> Value {
+pub(super) fn check(fleet: &Quickstart) -> Value {
     sh(&fleet.servers["web-1"], "systemctl restart lucia-node-agent");
     wait_for_summary(fleet, Value::is_null);
     luciactl(fleet, "updates check --node web-1", &[]).unwrap();
     wait_for_summary(fleet, |summary| summary["checkedAt"].is_string())
 }
 
-fn install(fleet: &Quickstart, options: &str) -> String {
+pub(super) fn install(fleet: &Quickstart, options: &str) -> String {
     order(fleet, &format!("updates install --node web-1 {options}"), &[])
 }
 
@@ -234,7 +234,12 @@ fn stops_and_kills(fleet: &Quickstart, server: &Node) {
 }
 
 fn kernels_and_reboots(fleet: &mut Quickstart) {
-    let run = |release| format!("echo {release} >/run/release; mount --bind /run/release /proc/sys/kernel/osrelease");
+    // A container would not be told to reboot.
+    let run = |release| {
+        format!(
+            "rm -f /run/systemd/container; echo {release} >/run/release; mount --bind /run/release /proc/sys/kernel/osrelease"
+        )
+    };
     let server = &fleet.servers["web-1"];
     sh(server, &run("6.1.0-9-amd64"));
     publish_packages(
