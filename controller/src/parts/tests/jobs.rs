@@ -1,6 +1,7 @@
 //! A node of this version that waits, takes jobs and reports on them.
 
 mod acts;
+mod faults;
 mod files;
 mod long_polls;
 mod monitoring;
