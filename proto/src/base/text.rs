@@ -3,7 +3,9 @@
 //! A text type has a private field and one fallible constructor, [`FromStr`](std::str::FromStr), which serde also uses.
 //! Every value is therefore valid.
 
-use icu_properties::props::{DefaultIgnorableCodePoint, GeneralCategory, GeneralCategoryGroup};
+use icu_properties::props::{
+    DefaultIgnorableCodePoint, Emoji, GeneralCategory, GeneralCategoryGroup, Ideographic, VariationSelector,
+};
 use icu_properties::{CodePointMapData, CodePointSetData};
 
 /// Consecutive combining marks, enough for an accent and a tone. Taller stacks cover the lines above.
@@ -31,14 +33,47 @@ pub fn is_printable_char(c: char) -> bool {
         && !matches!(c, '\u{2800}' | '\u{fffc}' | '\u{fffd}')
 }
 
-fn chars_with_printability(text: &str) -> impl Iterator<Item = (char, bool)> {
-    let mut marks = 0;
-    text.chars().map(move |c| {
-        let is_mark =
-            !c.is_ascii() && GeneralCategoryGroup::Mark.contains(CodePointMapData::<GeneralCategory>::new().get(c));
-        marks = if is_mark { marks + 1 } else { 0 };
-        (c, marks <= MARKS_MAX && is_printable_char(c))
+/// Returns whether `c` is invisible but part of ordinary writing between these neighbors: a wide or no-break space, a
+/// joiner in Persian or in an emoji, or the selector of an emoji's or an ideograph's form. None of them reorders text.
+fn is_part_of_writing(before: char, c: char, after: Option<char>) -> bool {
+    let is_emoji = || !before.is_ascii() && CodePointSetData::new::<Emoji>().contains(before);
+    match c {
+        '\u{a0}' | '\u{202f}' | '\u{3000}' => true,
+        '\u{200c}' | '\u{200d}' => !before.is_ascii() && (before.is_alphabetic() || is_mark(before) || is_emoji()),
+        '\u{fe0e}' | '\u{fe0f}' if is_emoji() => true,
+        // A keycap.
+        '\u{fe0f}' if after == Some('\u{20e3}') => true,
+        _ => {
+            CodePointSetData::new::<VariationSelector>().contains(c)
+                && CodePointSetData::new::<Ideographic>().contains(before)
+        }
+    }
+}
+
+fn is_mark(c: char) -> bool {
+    !c.is_ascii() && GeneralCategoryGroup::Mark.contains(CodePointMapData::<GeneralCategory>::new().get(c))
+}
+
+/// `is_allowed` gets each unprintable character with its neighbors, and can let it through.
+fn chars_with_exceptions(
+    text: &str,
+    is_allowed: impl Fn(char, char, Option<char>) -> bool,
+) -> impl Iterator<Item = (char, bool)> {
+    let (mut chars, mut before, mut marks) = (text.chars().peekable(), ' ', 0);
+    std::iter::from_fn(move || {
+        let c = chars.next()?;
+        let ok = is_printable_char(c) || is_allowed(before, c, chars.peek().copied());
+        // A joiner takes no room, so the marks after it would stack on those before it.
+        if !(ok && matches!(c, '\u{200c}' | '\u{200d}')) {
+            marks = if is_mark(c) { marks + 1 } else { 0 };
+        }
+        before = c;
+        Some((c, ok && marks <= MARKS_MAX))
     })
+}
+
+fn chars_with_printability(text: &str) -> impl Iterator<Item = (char, bool)> {
+    chars_with_exceptions(text, |_, _, _| false)
 }
 
 /// Replaces every unprintable character in `text` with `?`.
@@ -59,24 +94,30 @@ pub(crate) const fn is_legacy_printable_char(c: char) -> bool {
 #[must_use]
 pub fn escape(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
-    for (c, ok) in chars_with_printability(text) {
+    push_escaped(&mut out, chars_with_printability(text));
+    out
+}
+
+fn push_escaped(out: &mut String, chars: impl Iterator<Item = (char, bool)>) {
+    for (c, ok) in chars {
         if ok {
             out.push(c);
         } else {
             out.extend(c.escape_unicode());
         }
     }
-    out
 }
 
-/// Like [`escape`], for program output: line ends and tabs are kept, and invalid UTF-8 becomes `\x..`.
+/// Like [`escape`], for program output: line ends, tabs and the invisible parts of ordinary writing are kept, and invalid
+/// UTF-8 becomes `\x..`. Never use it for text that an owner signs.
 #[must_use]
 pub fn escape_bytes(bytes: &[u8]) -> String {
     let mut text = String::new();
     for chunk in bytes.utf8_chunks() {
         for piece in chunk.valid().split_inclusive(['\n', '\t']) {
             let (words, separator) = piece.split_at(piece.trim_end_matches(['\n', '\t']).len());
-            text.extend([&escape(words), separator]);
+            push_escaped(&mut text, chars_with_exceptions(words, is_part_of_writing));
+            text.push_str(separator);
         }
         text.extend(chunk.invalid().escape_ascii().map(char::from));
     }
@@ -282,6 +323,29 @@ mod tests {
                 (is_printable(text), escape(text), replace_unprintable(text)),
                 (true, text.to_owned(), text.to_owned())
             );
+        }
+    }
+
+    #[test]
+    fn output_keeps_ordinary_writing_and_nothing_else() {
+        for text in [
+            "می\u{200c}خواهم",
+            "起動\u{3000}完了 葛\u{e0100}",
+            "⚠\u{fe0f} 👩🏽\u{200d}💻 ❤\u{fe0f}\u{200d}🔥 1\u{fe0f}\u{20e3}",
+            "10:00\u{202f}AM",
+        ] {
+            assert_eq!(escape_bytes(text.as_bytes()), text);
+            assert_ne!(escape(text), text, "signed text stays strict");
+        }
+        for text in [
+            "ro\u{200d}ot",
+            "1\u{fe0f}2",
+            "م\u{200c}\u{200c}",
+            "😀\u{fe0f}\u{fe0f}",
+            "م\u{202e}",
+            "é\u{301}\u{302}\u{200d}\u{303}",
+        ] {
+            assert!(escape_bytes(text.as_bytes()).contains("\\u{"), "{text:?}");
         }
     }
 
