@@ -4,6 +4,7 @@ use lucia_daemon::failure::Failure;
 use lucia_daemon::random::NoRandomness;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::json::{JsonError, JsonErrorKind};
 pub(crate) use lucia_proto::base::text::error_chain;
 use thiserror::Error as ThisError;
 
@@ -31,6 +32,21 @@ impl From<NoRandomness> for Refusal {
             error_chain(&error),
         )
     }
+}
+
+/// Says what is wrong with a person's input, as `member: rule`. The page shows it beside the field of that name.
+pub(crate) fn describe_invalid_member(error: &JsonError) -> String {
+    let rule = match error.kind() {
+        // A checked text type describes what it accepts.
+        JsonErrorKind::Refused(what) if what.starts_with("a ") || what.starts_with("an ") => format!("must be {what}"),
+        JsonErrorKind::Unexpected(what) if ["u8", "u16", "u32", "u64", "usize"].contains(&what.as_str()) => {
+            "must be a whole number that is neither negative nor too large".to_owned()
+        }
+        JsonErrorKind::Unexpected(what) => format!("must be {what}"),
+        JsonErrorKind::Character => "must not contain control characters".to_owned(),
+        _ => return error.to_string(),
+    };
+    if error.path().is_empty() { rule } else { format!("{}: {rule}", error.path()) }
 }
 
 impl Refusal {

@@ -72,7 +72,10 @@ impl Signer {
             memory_mib: None,
             account: None,
         };
-        Ok(self.order(DraftForm { kind: OrderKind::Exec, nodes, body: serde_json::to_string(&exec)? }).await?.1)
+        Ok(self
+            .order(DraftForm { kind: OrderKind::Exec, nodes, body: serde_json::to_string(&exec)?, seen_labels: None })
+            .await?
+            .1)
     }
 
     /// Orders a join token for so many machines, and waits until the worker has published it.
@@ -94,8 +97,13 @@ impl Signer {
             labels: "role=web".parse()?,
         };
         let body = serde_json::to_string(&JoinTokenOrder::Create(terms))?;
-        self.order(DraftForm { kind: OrderKind::JoinToken, nodes: vec![key.public().fingerprint().node_id()], body })
-            .await?;
+        self.order(DraftForm {
+            kind: OrderKind::JoinToken,
+            nodes: vec![key.public().fingerprint().node_id()],
+            body,
+            seen_labels: None,
+        })
+        .await?;
         retry_until_ok(|| {
             let list = site.ctl(&["join-token", "list"])?.stdout;
             if String::from_utf8_lossy(&list).contains("active") {
@@ -126,7 +134,12 @@ impl Signer {
         let update =
             UpdateAgent { version: "9.0.0".parse()?, archives: [archive].into_iter().collect(), downgrade: false };
         Ok(self
-            .order(DraftForm { kind: OrderKind::UpdateAgent, nodes, body: serde_json::to_string(&update)? })
+            .order(DraftForm {
+                kind: OrderKind::UpdateAgent,
+                nodes,
+                body: serde_json::to_string(&update)?,
+                seen_labels: None,
+            })
             .await?
             .0)
     }
@@ -151,7 +164,10 @@ impl Signer {
             log_key: None,
             readers: [Base64PublicKey(self.owner.key.public().clone())].into_iter().collect(),
         };
-        Ok(self.order(DraftForm { kind: OrderKind::Stack, nodes, body: serde_json::to_string(&stack)? }).await?.0)
+        Ok(self
+            .order(DraftForm { kind: OrderKind::Stack, nodes, body: serde_json::to_string(&stack)?, seen_labels: None })
+            .await?
+            .0)
     }
 
     /// Returns the order, and when its signature was sent.

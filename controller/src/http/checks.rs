@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use super::route::{ListenerKind, NoRoute, Route, RouteTarget, find_route};
 use super::wire::budget::Upload;
 use super::wire::head::Framing;
-use crate::refusal::Refusal;
+use crate::refusal::{Refusal, describe_invalid_member};
 
 /// Checks the head and finds the route.
 ///
@@ -171,7 +171,7 @@ async fn collect_body(mut body: Incoming, max_bytes: usize, upload: Option<&Uplo
 /// `invalid_body`, with the location of the error but never a value.
 pub(super) fn parse_json<C: Call<Request: DeserializeOwned>>(bytes: &[u8]) -> Result<C::Request, Refusal> {
     json::from_user_input(bytes, C::BODY_MAX, JSON_DEPTH_MAX)
-        .map_err(|error| Refusal::new(Code::InvalidBody, format!("invalid body: {error}")))
+        .map_err(|error| Refusal::new(Code::InvalidBody, format!("invalid body: {}", describe_invalid_member(&error))))
 }
 
 /// The proof in the header of a GET.

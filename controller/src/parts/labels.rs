@@ -4,10 +4,12 @@ use std::sync::{Arc, Mutex};
 
 use lucia_people::api::labels::{Labels, LabelsView, NodeLabels};
 use lucia_people::text::name_order::natural_sort_key;
+use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::files::journal::MachineRow;
 use lucia_proto::node::phase::MachinePhase;
-use lucia_proto::orders::LabelNodes;
+use lucia_proto::orders::{Body, LabelNodes};
+use lucia_proto::pki::key::VerificationCode;
 
 use super::fleet::Fleet;
 use super::journal::JournalStore;
@@ -64,6 +66,35 @@ impl FleetLabels {
         }
         let changed = labels.with_changes(&order.set, &order.remove);
         changed.map(drop).map_err(|error| Refusal::invalid_input(format!("Cannot label {name}: {error}.")))
+    }
+
+    /// Checks that this order undoes no change that its author has not seen: neither one since the labels were `seen`,
+    /// nor one of the `open` orders of other owners.
+    pub(super) fn check_seen(
+        &self,
+        node: &NodeId,
+        order: &LabelNodes,
+        seen: &Labels,
+        open: &[(VerificationCode, Body)],
+    ) -> Result<(), Refusal> {
+        let current = self.for_node(node);
+        let refuse = |why: String| Err(Refusal::new(Code::OrderRefused, format!("seenLabels: {why}")));
+        for key in order.set.keys().chain(&order.remove) {
+            let wanted = order.set.get(key);
+            if ![seen.get(key), wanted].contains(&current.get(key)) {
+                let change =
+                    current.get(key).map_or_else(|| format!("removed {key}"), |value| format!("set {key}={value}"));
+                return refuse(format!("someone has {change} meanwhile. To replace that, submit your change again."));
+            }
+            let differs = |body: &Body| {
+                matches!(body, Body::Label(other) if other.set.get(key) != wanted
+                    && (other.set.contains_key(key) || other.remove.contains(key)))
+            };
+            if let Some((code, _)) = open.iter().find(|(_, body)| differs(body)) {
+                return refuse(format!("another owner's order {code} also changes {key}. Wait for it, or discard it."));
+            }
+        }
+        Ok(())
     }
 
     /// Deletes the unconfirmed labels that the register has replaced, and passes those of a removed node to its successor.

@@ -2,9 +2,11 @@
 
 use std::sync::{Arc, Mutex};
 
+use lucia_people::api::audit::AuditVia;
 use lucia_people::api::scripts::{
-    AuditedScript, SCRIPTS_MAX, ScriptForm, ScriptLine, ScriptName, ScriptView, ScriptsView,
+    AuditedScript, SCRIPTS_MAX, ScriptForm, ScriptLine, ScriptName, ScriptView, ScriptsView, SeenScript,
 };
+use lucia_people::text::display::actor_display_name;
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::bounded::{Label, Version};
 use lucia_proto::base::code::Code;
@@ -49,15 +51,16 @@ impl SavedScripts {
     /// Saves a script, replacing one of the same name.
     ///
     /// # Errors
-    /// `invalid_onboarding_request` for a script that cannot be run; `registry_full`, `persistence_failed`.
+    /// `invalid_onboarding_request` for a script that cannot be run, or that would replace a version which the caller
+    /// has not seen; `registry_full`, `persistence_failed`.
     pub fn save(
         &self,
-        ScriptForm { name, interpreter, script }: ScriptForm,
+        ScriptForm { name, interpreter, script, seen }: ScriptForm,
         requester: &Requester,
     ) -> Result<ScriptView, Refusal> {
         script
             .check_readable_by(interpreter)
-            .map_err(|why| Refusal::invalid_input(format!("Cannot save {name}: {why}")))?;
+            .map_err(|why| Refusal::invalid_input(format!("script: cannot save {name}: {why}")))?;
         let audited = Some(AuditedScript { name: name.clone(), sha256: script.sha256() });
         let mut table = lock(&self.table);
         self.audit.run_audited(
@@ -67,6 +70,11 @@ impl SavedScripts {
                 if table.rows().len() >= SCRIPTS_MAX && !table.rows().contains_key(&name) {
                     let message = format!("At most {SCRIPTS_MAX} scripts can be saved. Remove one first.");
                     return Err(Refusal::new(Code::RegistryFull, message));
+                }
+                if let Some(row) =
+                    table.rows().get(&name).filter(|row| (row.interpreter, &row.script) != (interpreter, &script))
+                {
+                    check_seen(&name, row, seen, requester)?;
                 }
                 let saved_by = Label::from_str_lossy(&requester.to_event_actor().to_string())
                     .ok_or_else(|| Refusal::invalid_input("The caller has no name."))?;
@@ -93,6 +101,30 @@ impl SavedScripts {
             None => Err(script_not_found_refusal(name)),
         })
     }
+}
+
+/// Refuses to replace `saved` unless the caller has seen it.
+fn check_seen(
+    name: &ScriptName,
+    saved: &ScriptRow,
+    seen: Option<SeenScript>,
+    requester: &Requester,
+) -> Result<(), Refusal> {
+    let is_page = matches!(requester, Requester::Owner { via: AuditVia::Session, .. });
+    // luciactl remembers versions for one computer only, and its owner may have saved this one from another.
+    let is_exempt = !is_page && (seen.is_none() || saved.saved_by.as_str() == requester.to_event_actor().to_string());
+    if is_exempt || seen == Some(SeenScript::new(saved.interpreter, saved.script.sha256())) {
+        return Ok(());
+    }
+    let reason = format!(
+        "{} has saved a version of {name} that you have not seen.",
+        actor_display_name(saved.saved_by.as_str())
+    );
+    Err(Refusal::invalid_input(if is_page {
+        format!("seen: {reason}")
+    } else {
+        format!("Not saved: {reason} Read it with luciactl orders script show {name}. To replace it, add --force.")
+    }))
 }
 
 fn script_view(name: &ScriptName, row: &ScriptRow) -> ScriptView {

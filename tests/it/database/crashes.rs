@@ -52,7 +52,7 @@ async fn change(world: &World, machine: &Machine, table: &str, number: u8) -> Op
         "site" => create_api_token(world, &name, &alice()).is_some(),
         "scripts" => {
             let (name, script) = (name.parse().unwrap(), Script::new(b"true").unwrap());
-            parts.scripts.save(ScriptForm { name, interpreter: Interpreter::Sh, script }, &by).is_ok()
+            parts.scripts.save(ScriptForm { name, interpreter: Interpreter::Sh, script, seen: None }, &by).is_ok()
         }
         "mutes" => parts.alerts.mute(&node, Duration::from_secs(3600 + u64::from(number)), &by).is_ok(),
         "connector" => parts.alerts.replace_connector(Some(sha256), &by).is_ok(),

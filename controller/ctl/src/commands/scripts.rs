@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
 use lucia_people::api::calls::PeopleCall;
-use lucia_people::api::scripts::{ScriptForm, ScriptName, ScriptView, ScriptsView};
+use lucia_people::api::scripts::{ScriptForm, ScriptName, ScriptView, ScriptsView, SeenScript};
 use lucia_people::text::display;
 use lucia_people::text::table::{Screen, plain_cell, render_table_or_message};
 use lucia_proto::base::limits::SCRIPT_MAX;
@@ -48,6 +48,9 @@ pub(crate) enum ScriptVerb {
         /// sh, bash or python3. The default comes from the #! line, or is sh.
         #[arg(long, value_name = "PROGRAM", value_parser = parse_interpreter)]
         interpreter: Option<Interpreter>,
+        /// Replace another owner's version, even if you have not saved or run it on this computer.
+        #[arg(long)]
+        force: bool,
     },
     /// List the saved scripts.
     #[command(after_help = "Example:\n  luciactl orders script list")]
@@ -74,10 +77,14 @@ pub(crate) enum ScriptVerb {
 pub(super) async fn run_script_command(session: &Session, args: ScriptVerb) -> Result<(), Failure> {
     let (client, out) = (&session.client, session.out);
     match args {
-        ScriptVerb::Save { name, file, interpreter } => {
+        ScriptVerb::Save { name, file, interpreter, force } => {
             let script = read_script(&file)?;
             let interpreter = choose_interpreter(&script, interpreter)?;
-            let (sha256, form) = (script.sha256(), ScriptForm { name: name.clone(), interpreter, script });
+            let seen = client.identity().filter(|_| !force).map(|me| {
+                let known = Confirmations::load(me).unwrap_or_default().scripts.remove(&name);
+                known.map(|(interpreter, sha256)| SeenScript::new(interpreter, sha256)).unwrap_or_default()
+            });
+            let (sha256, form) = (script.sha256(), ScriptForm { name: name.clone(), interpreter, script, seen });
             let saved: ScriptView = client.post(PeopleCall::SaveScript, &"", &form).await?;
             if let Some(me) = client.identity() {
                 Confirmations::update(me, |confirmed| _ = confirmed.scripts.insert(form.name, (interpreter, sha256)));

@@ -39,8 +39,28 @@ pub(super) use self::request::{CheckedCall, Later, Reply};
 /// Answers a call that was routed.
 ///
 /// # Errors
-/// The handler's refusal.
+/// The handler's refusal. For a person, it has the name of the call's node in place of its id.
 pub(super) async fn dispatch(state: &AppState, request: CheckedCall<'_>) -> Result<Reply, Refusal> {
+    let id = request.target.id.as_ref().filter(|_| request.requester().is_ok());
+    let Some(id) = id.cloned() else { return run_handler(state, request).await };
+    let parts = Arc::clone(&state.shared.parts);
+    let with_name = move |mut refusal: Refusal| {
+        // The name of a removed node may be another node's by now.
+        if refusal.message.contains(id.as_str())
+            && parts.fleet.contains_node(&id)
+            && let Some(name) = parts.fleet.hostnames_including_removed().get(&id)
+        {
+            refusal.message = refusal.message.replace(id.as_str(), name.as_str());
+        }
+        refusal
+    };
+    match run_handler(state, request).await {
+        Ok(Reply::Later(later)) => Ok(Reply::Later(Box::pin(async { later.await.map_err(with_name) }))),
+        answer => answer.map_err(with_name),
+    }
+}
+
+async fn run_handler(state: &AppState, request: CheckedCall<'_>) -> Result<Reply, Refusal> {
     let CheckedCall { target, headers, .. } = request;
     let buffered = match target.row {
         Route::Node(Endpoint::Requests) => return jobs::long_poll_node_requests(state, &request),

@@ -121,7 +121,10 @@ fn forms() -> Vec<Sample> {
                 "passkey": {"owner": ID, "confirmedBy": HASH, "credentialId": "AA=="},
             }),
         ),
-        Sample::new::<DraftForm>("DraftForm", json!({"kind": "ssh-key", "nodes": [ID], "body": "{}"})),
+        Sample::new::<DraftForm>(
+            "DraftForm",
+            json!({"kind": "ssh-key", "nodes": [ID], "body": "{}", "seenLabels": {"role": "db"}}),
+        ),
         Sample::new::<Draft>("Draft", json!({"intentJson": "{}", "body": "{}"})),
         Sample::new::<OrderSignature>("OrderSignature", json!({"owner": ID, "key": HASH, "signature": signature()})),
         Sample::new::<OrderSignature>("OrderSignature", json!({"owner": ID, "key": HASH, "assertion": assertion()})),
@@ -404,7 +407,10 @@ fn jobs() -> Vec<Sample> {
         ),
         Sample::new::<UploadChunk>("UploadChunk", json!({"sha256": HASH, "size": 3, "offset": 0, "bytes": "aWQK"})),
         Sample::new::<UploadView>("UploadView", json!({"received": 3})),
-        Sample::new::<ScriptForm>("ScriptForm", json!({"name": "id", "interpreter": "sh", "script": "aWQK"})),
+        Sample::new::<ScriptForm>(
+            "ScriptForm",
+            json!({"name": "id", "interpreter": "sh", "script": "aWQK", "seen": {"interpreter": "sh", "sha256": HASH}}),
+        ),
         Sample::new::<ScriptView>("ScriptView", json!({"line": line, "script": "aWQK"})),
         Sample::new::<ScriptsView>("ScriptsView", json!({"scripts": [line]})),
     ]

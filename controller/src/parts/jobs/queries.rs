@@ -21,7 +21,7 @@ use super::Jobs;
 use crate::lock::lock;
 use crate::parts::audit::{AuditedChange, Requester};
 use crate::parts::long_polls::QueryTicket;
-use crate::refusal::Refusal;
+use crate::refusal::{Refusal, describe_invalid_member};
 
 /// Following a script or a log repeats one ask every few seconds. It gets one audit line in this time.
 const AUDIT_INTERVAL: Duration = Duration::from_secs(600);
@@ -69,7 +69,7 @@ impl Jobs {
         if !self.fleet.contains_node(node) {
             return Err(Refusal::unknown_node(node));
         }
-        QueryBody::parse(kind, &body).map_err(|error| Refusal::invalid_input(format!("body: {error}.")))?;
+        QueryBody::parse(kind, &body).map_err(|error| Refusal::invalid_input(describe_invalid_member(&error)))?;
         match self
             .fleet
             .delivery_wait_reason(node, false, |features| features.has(REQUESTS) && features.has(kind.as_str()))

@@ -37,7 +37,7 @@ use super::progress::{TrackedOrder, signers};
 use crate::lock::lock;
 use crate::parts::audit::{AuditedChange, Requester};
 use crate::parts::journal::{check_name_in_register, name_refusal};
-use crate::refusal::{Refusal, error_chain};
+use crate::refusal::{Refusal, describe_invalid_member, error_chain};
 use crate::store::audited::Store;
 use crate::store::drafts::OrderRow;
 use lucia_proto::orders::RenameNode;
@@ -73,6 +73,19 @@ fn malformed_draft_refusal(draft: &Draft, error: &DraftError) -> Refusal {
         }
         None => order_refusal(OrderCode::Malformed, error_chain(error)),
     }
+}
+
+/// Builds the refusal for a form. A person typed its values, so the fix is in one of its fields.
+fn invalid_form_refusal(body: String, error: &DraftError) -> Refusal {
+    let reason = match error {
+        DraftError::Body(error) | DraftError::OrderHead(error) if SshKeyOrder::key_error(&body).is_none() => {
+            describe_invalid_member(error)
+        }
+        DraftError::HeadMismatch(bounds) => bounds.to_string(),
+        DraftError::TooLong => error.to_string(),
+        _ => return malformed_draft_refusal(&Draft { head_json: String::new(), body }, error),
+    };
+    Refusal::new(Code::OrderRefused, format!("{reason}."))
 }
 
 /// Checks whether this draft could be signed and carried out now.
@@ -223,7 +236,9 @@ impl Orders {
             && !new.body.is_revocation()
             && let Some(node) = new.head.nodes.iter().find(|node| !is_known(node))
         {
-            return Err(Refusal::unknown_node(node));
+            let removed = self.fleet.with_registered(node, |node| node.hostname.clone());
+            let removed = removed.map(|name| Refusal::new(Code::UnknownNode, format!("{name} is not in the fleet.")));
+            return Err(removed.unwrap_or_else(|| Refusal::unknown_node(node)));
         }
         new.head.nodes.iter().try_for_each(|node| self.check_register_allows(node, &new.body, now))?;
         Ok(new)
@@ -278,6 +293,19 @@ impl Orders {
     /// # Errors
     /// As [`Self::add_draft`]; the operator owns no order.
     pub fn add_draft_from_form(&self, form: DraftForm, requester: &Requester) -> Result<DraftView, Refusal> {
+        if let (Some(seen), Ok(Body::Label(order))) = (&form.seen_labels, Body::parse(form.kind, &form.body)) {
+            let (book, now) = (lock(&self.book), self.clock.now());
+            let of_others = |entry: &&TrackedOrder| {
+                Some(&entry.head.owner) != requester.owner_id()
+                    && entry.kind() == OrderKind::Label
+                    && entry.head.nodes.iter().any(|node| form.nodes.contains(node))
+                    && !entry.state_from(&entry.node_stages(now, self), now).is_finished()
+            };
+            let open: Vec<_> =
+                book.all().filter(of_others).map(|it| (it.id.verification_code(), it.body.clone())).collect();
+            drop(book);
+            form.nodes.iter().try_for_each(|node| self.labels.check_seen(node, &order, seen, &open))?;
+        }
         let lifetime = draft_lifetime(form.kind);
         self.add_draft(self.build_draft(form, lifetime, requester)?, requester)
     }
@@ -285,7 +313,7 @@ impl Orders {
     /// Completes a form with the fleet, the owner, the time and a nonce. A state order has no use for `lifetime`.
     pub(super) fn build_draft(
         &self,
-        DraftForm { kind, mut nodes, body }: DraftForm,
+        DraftForm { kind, mut nodes, body, .. }: DraftForm,
         lifetime: Duration,
         requester: &Requester,
     ) -> Result<Draft, Refusal> {
@@ -303,7 +331,7 @@ impl Orders {
         let (owner, issued_at, body_sha256) = (owner.clone(), now, Digest::ZERO);
         let head = OrderHead { kind, fleet, owner, nodes, body_sha256, issued_at, terms };
         let draft = Body::parse(kind, &body).map_err(DraftError::Body).and_then(|body| Draft::new(head, &body));
-        draft.map_err(|error| malformed_draft_refusal(&Draft { head_json: String::new(), body }, &error))
+        draft.map_err(|error| invalid_form_refusal(body, &error))
     }
 
     /// Lists at most a hundred drafts, newest first, older than the one with the code `after`.

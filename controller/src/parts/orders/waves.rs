@@ -119,7 +119,7 @@ impl Orders {
         let waves = split_into_waves(&form.nodes, first, then).map_err(bad_plan_refusal)?;
         let lifetime = form.rules.default_lifetime(form.kind, waves.len());
         let drafts = waves.into_iter().map(|nodes| {
-            let wave = DraftForm { kind: form.kind, nodes: nodes.to_vec(), body: form.body.clone() };
+            let wave = DraftForm { kind: form.kind, nodes: nodes.to_vec(), body: form.body.clone(), seen_labels: None };
             self.build_draft(wave, lifetime, requester)
         });
         self.add_rollout(RolloutDrafts { drafts: drafts.collect::<Result<_, _>>()?, rules: form.rules }, requester)

@@ -22,7 +22,7 @@ fn form_becomes_a_canonical_draft_of_its_owner() {
             OrderKind::RemoveIdentity => format!(r#"{{ "hostname": "{}" }}"#, node.node.hostname),
             _ => fleet.body(kind).to_text().unwrap(),
         };
-        DraftForm { kind, nodes: vec![node.id().clone()], body }
+        DraftForm { kind, nodes: vec![node.id().clone()], body, seen_labels: None }
     };
     for kind in [OrderKind::SshKey, OrderKind::RemoveIdentity] {
         let view = world.parts.orders.add_draft_from_form(form(kind), &alice).unwrap();

@@ -290,7 +290,7 @@ calls! {
     /// Lists the saved scripts, without their text.
     Scripts: "GET" "/api/host/scripts", Access::OWNER_READS, 0, () => scripts::ScriptsView;
     /// Saves a script under a name.
-    SaveScript: "POST" "/api/host/scripts", Access::change_fleet(AuditAction::ScriptSaved, Session), ORDER_BODY_MAX, scripts::ScriptForm => scripts::ScriptView, [Code::RegistryFull, Code::PersistenceFailed];
+    SaveScript: "POST" "/api/host/scripts", Access::change_fleet(AuditAction::ScriptSaved, Session), ORDER_BODY_MAX, scripts::ScriptForm => scripts::ScriptView, [Code::InvalidOnboardingRequest, Code::RegistryFull, Code::PersistenceFailed];
     /// Returns one saved script.
     Script: "GET" "/api/host/scripts/{name}", Access::OWNER_READS, 0, () => scripts::ScriptView, [Code::ScriptNotFound];
     /// Removes a saved script.

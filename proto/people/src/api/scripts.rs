@@ -20,6 +20,7 @@ checked_text! {
 }
 
 /// Body of the call `SaveScript`.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
@@ -30,6 +31,29 @@ pub struct ScriptForm {
     pub interpreter: Interpreter,
     /// The script.
     pub script: Script,
+    /// The version that the caller has seen. Another one is not replaced. If absent, any version is, except in a
+    /// session of the page.
+    pub seen: Option<SeenScript>,
+}
+
+/// One version of a saved script. It is empty if the caller has seen none.
+#[serde_with::skip_serializing_none]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct SeenScript {
+    /// Its interpreter.
+    pub interpreter: Option<Interpreter>,
+    /// Its hash.
+    pub sha256: Option<Digest>,
+}
+
+impl SeenScript {
+    /// Returns the version with this interpreter and hash.
+    #[must_use]
+    pub const fn new(interpreter: Interpreter, sha256: Digest) -> Self {
+        Self { interpreter: Some(interpreter), sha256: Some(sha256) }
+    }
 }
 
 /// A saved script in a list.

@@ -275,7 +275,8 @@ fn drafted_stop_lasts_a_day_and_restart_an_hour() {
     };
     for (kind, seconds) in [(OrderKind::ExecStop, DAY), (OrderKind::Restart, 3600)] {
         let (nodes, body) = (vec![story.node.id().clone()], story.fleet.order(kind).body);
-        let made = story.world.parts.orders.add_draft_from_form(DraftForm { kind, nodes, body }, &by);
+        let made =
+            story.world.parts.orders.add_draft_from_form(DraftForm { kind, nodes, body, seen_labels: None }, &by);
         let terms = made.unwrap().draft.parse().unwrap().head().terms.clone();
         assert!(
             matches!(terms, Terms::Once { not_after, .. } if not_after.since(story.world.now()).as_secs() == seconds)

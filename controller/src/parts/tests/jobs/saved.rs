@@ -13,6 +13,7 @@ fn save(story: &JobFixture, name: &str, text: &str) -> Option<Code> {
         name: name.parse().unwrap(),
         interpreter: Interpreter::Bash,
         script: Script::new(text.as_bytes()).unwrap(),
+        seen: None,
     };
     refusal_code(story.world.parts.scripts.save(form, ROOT))
 }
@@ -81,7 +82,7 @@ fn page_cannot_draft_or_save_a_windows_script() {
     for (text, is_refused) in [("touch x\n", false), ("touch x\r\n", true), ("\u{feff}id\n", true)] {
         let script = Script::new(text.as_bytes()).unwrap();
         let body = serde_json::json!({"interpreter": "sh", "script": script, "timeoutSeconds": 1}).to_string();
-        let form = DraftForm { kind: OrderKind::Exec, nodes: vec![story.node.id().clone()], body };
+        let form = DraftForm { kind: OrderKind::Exec, nodes: vec![story.node.id().clone()], body, seen_labels: None };
         let drafted = story.world.parts.orders.add_draft_from_form(form, &alice);
         assert_eq!([drafted.is_err(), save(&story, "name", text).is_some()], [is_refused; 2], "{text:?}");
     }

@@ -33,6 +33,8 @@ pub struct DraftForm {
     pub nodes: Vec<NodeId>,
     /// The order's body, as JSON.
     pub body: String,
+    /// For `label`: the labels that the caller has seen. The draft is refused if it would undo a later change.
+    pub seen_labels: Option<crate::api::labels::Labels>,
 }
 
 /// One order in a list. This summary is not signed: read the draft itself before signing.
