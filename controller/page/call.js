@@ -1,4 +1,5 @@
 // Calls to the controller.
+import { keep } from './forms.js';
 import { main } from './notice.js';
 
 // Background requests do not extend the session.
@@ -13,13 +14,13 @@ class Refused extends Error {
 }
 
 // The session has expired: save unsent input, then sign in.
-export async function signInAgain() {
-  await import('./forms.js').then(({ keep }) => keep()).catch(() => {});
+export function signInAgain() {
+  keep(true);
   location.assign('/sign-in');
 }
 
-export async function call(method, path, body) {
-  const options = { method, headers: {}, credentials: 'same-origin' };
+export async function call(method, path, body, headers = {}) {
+  const options = { method, headers: { ...headers }, credentials: 'same-origin' };
   if (body !== undefined) {
     options.headers['Content-Type'] = 'application/json';
     options.body = JSON.stringify(body);
@@ -33,16 +34,19 @@ export async function call(method, path, body) {
   const value = await answer.json().catch(() => ({}));
   if (answer.ok) return value;
   if (answer.status === 403 && value.error?.code === 'actor_required' && main.dataset.signed === 'yes') {
-    await signInAgain();
+    signInAgain();
   }
   throw new Refused(value.error ?? { code: String(answer.status), message: `The request failed (HTTP ${answer.status}). Try again.` }, answer.status);
 }
 
+// Milliseconds. A request on a dead connection would otherwise hold up every later refresh.
+const LOOK_MAX = 20000;
+
 // Fetches a document in the background, even a "not found" one. Returns null on other errors.
 export async function look(path) {
-  const answer = await fetch(path, { headers: QUIET, credentials: 'same-origin' });
+  const answer = await fetch(path, { headers: QUIET, credentials: 'same-origin', signal: AbortSignal.timeout(LOOK_MAX) });
   if (answer.redirected) {
-    await signInAgain();
+    signInAgain();
     return null;
   }
   return answer.ok || answer.status === 404 ? new DOMParser().parseFromString(await answer.text(), 'text/html') : null;

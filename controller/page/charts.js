@@ -1,7 +1,10 @@
 // The script of a server's document: the value under the pointer, or at the arrow keys, in each chart.
 import './lucia.js';
 import './tabs.js';
-import { main } from './notice.js';
+import { by, main } from './notice.js';
+
+// The labels follow the fleet until someone types. From then on the form remembers which ones it showed.
+by('labels')?.addEventListener('input', () => { by('labels-seen').value = String(by('labels-seen').value); });
 
 // One marker for all charts. It lives outside them, so a refresh does not remove it.
 const marker = Object.assign(document.createElement('div'), { id: 'marker', hidden: true });

@@ -2,7 +2,7 @@
 import './lucia.js';
 import { by } from './notice.js';
 import { refresh } from './refresh.js';
-import { SLICE } from './servers.js';
+import { SLICE, matches } from './servers.js';
 
 const table = document.querySelector('.nodes');
 const [body, filter, menu] = [table.tBodies[0], by('fleet-filter'), by('columns')];
@@ -15,7 +15,9 @@ const pageButtons = [...document.querySelectorAll('[data-page]')];
 let positions = new Map([...body.rows].map((row, at) => [row.dataset.node, at]));
 
 const cell = (row, column) => row.cells[heads.get(column).cellIndex];
-const text = (row, column) => cell(row, column).textContent.trim();
+const marks = (row) => row.querySelector('.marks');
+// The marks share the last cell, and are not part of its text.
+const text = (row, column) => (column === 'look' ? cell(row, column).firstChild?.data ?? '' : cell(row, column).textContent).trim();
 const link = (row) => row.querySelector('a');
 const box = (row) => row.querySelector('input');
 const has = (row, flag) => !flag || row.dataset.flags.split(' ').includes(flag);
@@ -115,17 +117,13 @@ function sort() {
   for (const [column, head] of heads) set(head, 'ariaSort', column === view.sort ? view.order : null);
 }
 
-// Every word must match: a label as a whole, anything else as a part.
-function matches(row, words) {
-  const all = ['name', 'state', 'labels', 'system', 'address'].map((column) => text(row, column)).join(' ').toLowerCase();
-  return words.every((word) => (/=./.test(word) ? all.split(' ').includes(word) : all.includes(word)));
-}
+const searchedText = (row) => ['name', 'state', 'labels', 'system', 'address'].map((column) => text(row, column)).join(' ');
 
 const countIn = (root, flag) => root.querySelector(`[data-only="${flag}"] strong`).textContent;
 
 function show() {
-  const [all, words] = [[...rows.values()], view.q.toLowerCase().split(/[\s,]+/).filter(Boolean)];
-  const passes = (row) => has(row, view.only) && (words.length === 0 || matches(row, words));
+  const all = [...rows.values()];
+  const passes = (row) => has(row, view.only) && (!view.q || matches(searchedText(row), view.q));
   const changed = all.filter((row) => row.hidden === (isPaged ? positions.has(row.dataset.node) : passes(row)));
   for (const row of changed) row.hidden = !row.hidden;
   if (changed.length > 0) drawInSteps();
@@ -228,6 +226,8 @@ function put(row, cells) {
     else target.prepend(cells[column]);
     if (METERS.includes(column)) drawMeter(row, column);
   }
+  if (!cells.marks) marks(row)?.remove();
+  else set(marks(row) ?? cell(row, 'look').appendChild(Object.assign(document.createElement('a'), { className: 'marks', href: link(row).href, tabIndex: link(row).tabIndex })), 'textContent', cells.marks);
   set(row.dataset, 'flags', cells.flags);
   set(row.dataset, 'rank', String(cells.rank));
   row.classList.toggle('silent', cells.silent);
@@ -271,7 +271,7 @@ function wake() {
 function cellsOf(row) {
   const texts = Object.fromEntries([...heads.keys()].map((column) => [column, text(row, column)]));
   const [tone, spark] = [cell(row, 'state').classList[1], row.querySelector('path').getAttribute('d')];
-  return { ...texts, ...row.dataset, tone, spark, silent: row.classList.contains('silent') };
+  return { ...texts, ...row.dataset, tone, spark, marks: marks(row)?.textContent, silent: row.classList.contains('silent') };
 }
 
 function showPage(next, freshRows) {
@@ -288,9 +288,9 @@ function showPage(next, freshRows) {
 }
 
 document.addEventListener('lucia-rows', ({ detail }) => {
-  if (isPaged) return refresh();
+  if (isPaged) return;
   for (const cells of detail) waiting.set(cells.id, cells);
-  return wake();
+  wake();
 });
 // The stream changes cells. Nodes that come or go, and labels, arrive with a fresh document.
 document.addEventListener('lucia-refreshed', ({ detail }) => {

@@ -1,9 +1,9 @@
-// Scripts, restarts and labels: their forms, and following a job on its order's page.
-import { QUIET, call } from './call.js';
+// Scripts, restarts and labels: their forms, and a running job's output.
+import { call } from './call.js';
 import { showChosenCount } from './keys.js';
 import { draft, signHere } from './orders.js';
-import { refresh } from './refresh.js';
-import { by, closeDialog, openDialog, showNotice } from './notice.js';
+import { redraw, refresh } from './refresh.js';
+import { by, invalid, showNotice } from './notice.js';
 import { base64, bytes, codeOf, utf8 } from './text.js';
 
 const all = (css) => [...document.querySelectorAll(css)];
@@ -16,22 +16,24 @@ const kind = () => by('restart-form')?.elements.kind.value ?? 'exec';
 const decoded = (binary) => new TextDecoder().decode(binary);
 const shebang = () => by('script').value.match(/^#! *\S*\/(?:env +)?(sh|bash|python3) *\n/)?.[1];
 
-function readScript() {
+export function readScript() {
   const [{ value, dataset }, interpreter] = [by('script'), by('interpreter').value];
-  if (utf8(value).length > dataset.max) throw new Error(`The script is longer than ${dataset.max} bytes.`);
+  if (utf8(value).length > dataset.max) throw invalid(by('script'), `The script is longer than ${dataset.max} bytes.`);
   if (value.startsWith('#!') && shebang() !== interpreter) {
-    throw new Error(`Nodes ignore the #! line and would use plain ${interpreter}. Remove the line, and move its options into the script (for example, set -e).`);
+    throw invalid(by('script'), `Nodes ignore the #! line and would use plain ${interpreter}. Remove the line, and move its options into the script (for example, set -e).`);
   }
   return { interpreter, script: base64(utf8(value)) };
 }
 
-function showScript({ interpreter }, script) {
+export function showScript({ interpreter }, script) {
   by('interpreter').value = interpreter;
   by('script').value = decoded(bytes(script));
 }
 
+export const fetchScript = (name) => call('GET', `/api/host/scripts/${encodeURIComponent(name)}`);
+
 async function loadScript(name) {
-  const { line, script } = await call('GET', `/api/host/scripts/${encodeURIComponent(name)}`);
+  const { line, script } = await fetchScript(name);
   showScript(line, script);
 }
 
@@ -50,7 +52,9 @@ function update() {
     warnings.set(text, [...warnings.get(text) ?? [], box.nextElementSibling.textContent]);
   }
   const line = ([text, names]) => Object.assign(document.createElement('p'), { textContent: `Warning for ${names.join(', ')}: ${text}` });
-  by('warnings').replaceChildren(...[...warnings].map(line));
+  const fresh = document.createElement('div');
+  fresh.append(...[...warnings].map(line));
+  redraw(by('warnings'), fresh);
 }
 
 function showBody(itsKind, body) {
@@ -82,11 +86,12 @@ async function prefill() {
     showBody(head.kind, JSON.parse(former.body));
     if (!params.has('nodes')) nodes = head.nodes;
   }
+  if (params.has('service') && by('restart-form')) showBody('restart-service', { service: params.get('service') });
   by('in-waves').checked ||= params.has('first');
   for (const field of by('wave-fields').elements) field.value = params.get(field.id) ?? field.value;
   for (const box of all('#choose input')) box.checked ||= nodes.includes(box.value);
   // In a long list, the chosen nodes must be in view.
-  by('choose').prepend(...all('#choose :checked').map((box) => box.closest('li')));
+  by('choose').prepend(...all('#choose :checked').map((box) => Object.assign(box.closest('li'), { isPinned: true })));
   showChosenCount();
 }
 
@@ -99,24 +104,15 @@ async function order(body) {
   return location.assign(`/orders/${await codeOf(utf8(view.draft.intentJson))}`);
 }
 
-// Refreshes the order's page as soon as a node makes progress.
-async function follow() {
-  let query = '';
-  while ('open' in job()) {
-    const path = `/api/host/orders/${job().code}/progress${query}`;
-    const text = document.hidden ? '' : await fetch(path, { headers: QUIET }).then((answer) => answer.text()).catch(() => '');
-    // Read as text, because it may not fit a JavaScript number.
-    const version = text.match(/"version":(\d+)/)?.[1];
-    if (version) query = `?after=${version}&wait=25`;
-    await (version ? refresh() : pause(2000));
-  }
-}
+// What ordinary writing needs, by the rule of the controller's `escape_bytes`.
+const ORDINARY = /[ \n\t\u00a0\u202f\u3000]|(?<=[^\0-\x7f])(?<=[\p{L}\p{M}\p{Emoji}])[\u200c\u200d]|(?<=[^\0-\x7f])(?<=\p{Emoji})[\ufe0e\ufe0f]|\ufe0f(?=\u20e3)|(?<=\p{Ideographic})\p{VS}/u;
+const HIDDEN = new RegExp(String.raw`(?!${ORDINARY.source})[\p{C}\p{Z}\p{DI}]|(?<=(?:\p{M}[\u200c\u200d]?){2})\p{M}`, 'gu');
 
 // Makes visible whatever could hide, reorder or cover text.
 function escaped({ head, omittedBytes, tail }) {
   const cut = utf8(omittedBytes ? `\n[${omittedBytes} bytes left out]\n` : '');
   const text = decoded(new Uint8Array([...bytes(head), ...cut, ...bytes(tail)]));
-  return text.replace(/(?![ \n\t])[\p{C}\p{Z}\p{DI}]|(?<=\p{M}{2})\p{M}/gu, (c) => `\\u{${c.codePointAt(0).toString(16)}}`);
+  return text.replace(HIDDEN, (c) => `\\u{${c.codePointAt(0).toString(16)}}`);
 }
 
 // The result replaces the box, which ends the loop.
@@ -144,19 +140,41 @@ async function soFar(button) {
 function parseLabels(text) {
   return Object.fromEntries(text.split(/[\s,]+/).filter(Boolean).map((pair) => {
     if (/^[a-z\d][\w.-]{0,31}=[a-z\d][\w.-]{0,62}$/i.test(pair)) return pair.split('=');
-    throw new Error(`"${pair}" is not a label. Write key=value with letters, digits, dots and hyphens, for example role=db.`);
+    throw invalid(by('labels'), `"${pair}" is not a label. Write key=value with letters, digits, dots and hyphens, for example role=db.`);
   }));
 }
 
-let editing = null;
+const labelText = (labels) => Object.entries(labels).map((pair) => pair.join('=')).join(' ');
+
+// Sends only what was changed, with the labels that the form showed, so that another owner's change is never undone.
+async function changeLabels(form) {
+  const [typed, seenLabels] = ['labels', 'labels-seen'].map((id) => parseLabels(by(id).value));
+  const set = Object.fromEntries(Object.entries(typed).filter(([key, value]) => seenLabels[key] !== value));
+  const remove = Object.keys(seenLabels).filter((key) => !Object.hasOwn(typed, key));
+  if (!remove.length && !Object.keys(set).length) throw invalid(by('labels'), 'Add, change or delete a label first, for example role=db.');
+  try {
+    await draft('label', [form.dataset.id], JSON.stringify({ set, remove }), { seenLabels });
+    form.reset();
+  } catch (error) {
+    // The message names the other change. The form now has this one on top of it.
+    if (error.message.startsWith('seenLabels:')) {
+      await refresh();
+      by('labels-seen').value = by('labels-seen').defaultValue;
+      const current = Object.entries(parseLabels(by('labels-seen').value)).filter(([key]) => !remove.includes(key));
+      by('labels').value = labelText({ ...Object.fromEntries(current), ...set });
+    }
+    throw error;
+  }
+}
 
 export const ACTS = {
   start: async () => {
     by('script')?.addEventListener('input', () => { by('interpreter').value = shebang() ?? by('interpreter').value; });
     by('saved')?.addEventListener('change', ({ target }) => target.value && loadScript(target.value).catch((error) => showNotice(error.message, true, target)));
-    if (!by('choose')) return follow();
+    if (!by('choose')) return undefined;
     // The count is rewritten whenever the choice changes, also by the buttons.
     new MutationObserver(update).observe(by('chosen'), { childList: true });
+    document.addEventListener('lucia-refreshed', update);
     for (const choice of all('[name=kind], #in-waves')) choice.addEventListener('change', update);
     return prefill();
   },
@@ -167,38 +185,5 @@ export const ACTS = {
     const code = await draft('exec-stop', button.dataset.nodes.split(' '), JSON.stringify({ order: orderOf(button) }));
     if (job().passkeys) await signHere({ dataset: { ...job(), code } });
   },
-  'script-form': async (form) => {
-    const name = by('script-name').value;
-    if (name !== editing && all('tr').some((row) => row.dataset.key === name) && !confirm(`Replace the saved script ${name}?`)) return;
-    await call('POST', '/api/host/scripts', { name, ...readScript() });
-    editing = null;
-    form.reset();
-    closeDialog();
-    await refresh();
-    showNotice(`Saved ${name}.`);
-  },
-  'new-script': () => {
-    // A new script that was closed by mistake is still there.
-    if (editing) by('script-form').reset();
-    editing = null;
-    openDialog();
-  },
-  'edit-script': async (button) => {
-    await loadScript(keyOf(button));
-    editing = keyOf(button);
-    by('script-name').value = editing;
-    openDialog();
-    by('script').focus();
-  },
-  'remove-script': async (button) => {
-    if (!confirm(`Remove the saved script ${keyOf(button)}?`)) return;
-    await call('DELETE', `/api/host/scripts/${keyOf(button)}`);
-    await refresh();
-  },
-  'labels-form': async ({ dataset }) => {
-    const set = parseLabels(by('labels').value);
-    const remove = Object.keys(parseLabels(by('labels').defaultValue)).filter((key) => !Object.hasOwn(set, key));
-    if (!remove.length && !Object.keys(set).length) throw new Error('Write a label first, for example role=db.');
-    await draft('label', [dataset.id], JSON.stringify({ set, remove }));
-  },
+  'labels-form': changeLabels,
 };

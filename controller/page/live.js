@@ -1,76 +1,78 @@
-// The stream of changes, and whether what is shown is live.
+// Decides when the document is refreshed, and says whether what it shows is live.
 import { hear, refresh } from './refresh.js';
 import { by, main } from './notice.js';
-
-const NOT_LIVE = ', not live: cannot reach the controller, retrying';
-function isLive(yes) {
-  by('live').textContent = yes ? ', and live since then' : NOT_LIVE;
-  main.classList.toggle('old', !yes);
-  if (yes) by('away').hidden = true;
-}
+import { subscribe } from './stream.js';
 
 // Missed ticks after which the page is no longer live.
 const MISSED = 3;
+// Milliseconds: for a new stream's first tick, for a restart of the controller, and before a refused stream is tried again.
+const [CONNECT, RESTART, RETRY] = [10000, 5000, 30000];
+// A visible document is refreshed at every tick. A hidden one, and the list, which gets its rows from the stream, less often.
+const SLOW_TICKS = 8;
 
-function live() {
-  const source = new EventSource('/api/host/stream');
-  // A connection can die silently, so only ticks prove that it is alive.
-  let due = Infinity;
-  const watch = setInterval(() => {
-    if (performance.now() < due) return;
-    over();
-    by('away').hidden = false;
-    setTimeout(live, 1000);
-  }, 1000);
-  const over = () => {
-    clearInterval(watch);
-    source.close();
-    isLive(false);
-  };
-  source.addEventListener('open', () => { due = performance.now() + 30000; });
-  source.addEventListener('tick', (event) => {
-    const { at, every } = JSON.parse(event.data);
-    due = hear(at) + MISSED * every * 1000;
-    isLive(true);
-  });
-  source.addEventListener('nodes', (event) => {
-    const server = document.querySelector('[data-live="server"]');
-    const { rows } = JSON.parse(event.data);
-    if (rows.some(({ id }) => id === server?.dataset.node)) refresh();
-    document.dispatchEvent(new CustomEvent('lucia-rows', { detail: rows }));
-  });
-  // In a large fleet this comes every few seconds, instead of the rows.
-  source.addEventListener('poll', () => {
-    if (!document.hidden && document.querySelector('[data-live="paged"], [data-live="server"]')) refresh();
-  });
-  // Also sent on connecting, because the document may be older than the stream.
-  source.addEventListener('list', (event) => {
-    if (String(JSON.parse(event.data).sequence) !== main.dataset.sequence) refresh();
-  });
-  // An order or a label has changed.
-  source.addEventListener('orders', () => {
-    // A large list is costly, and is polled again once the tab is visible.
-    if (!document.hidden || !document.querySelector('[data-live="paged"]')) refresh();
-  });
-  source.addEventListener('error', () => {
-    isLive(false);
-    due = Infinity;
-    // Wait out a restart. A refusal does not mean that the controller is unreachable.
-    setTimeout(() => { by('away').hidden = source.readyState !== EventSource.CONNECTING; }, 5000);
-    // An EventSource reconnects after a network error, but not after a refusal.
-    if (source.readyState === EventSource.CLOSED) {
-      over();
-      // A restart ends every session. If that is the reason, this leads to the sign-in.
-      refresh();
-      setTimeout(live, 30000);
-    }
-  });
+const isShowing = (name) => Boolean(document.querySelector(`[data-live="${name}"]`));
+
+let [hasTicks, isCurrent, ticks] = [false, true, 0];
+// When to open the stream again, and when to warn.
+let [due, warnAt] = [performance.now() + CONNECT, Infinity];
+
+function show() {
+  const isLive = hasTicks && isCurrent;
+  by('live').textContent = isLive ? ', and live since then' : ', not live: cannot reach the controller, retrying';
+  main.classList.toggle('old', !isLive);
+  warnAt = isLive ? Infinity : Math.min(warnAt, performance.now() + RESTART);
+  by('away').hidden = performance.now() < warnAt;
 }
 
+// A large list is costly, so it waits until its tab is visible.
+const refreshUnlessCostly = () => (document.hidden && isShowing('paged') ? null : refresh());
+
+const HANDLERS = {
+  tick: ({ at, every }) => {
+    due = hear(at) + MISSED * every * 1000;
+    hasTicks = true;
+    show();
+    ticks += 1;
+    if (!isCurrent || ticks % SLOW_TICKS === 0 || !(document.hidden || isShowing('list'))) refreshUnlessCostly();
+  },
+  nodes: ({ rows }) => {
+    const shown = document.querySelector('[data-live="server"]')?.dataset.node;
+    if (rows.some(({ id }) => id === shown)) refresh();
+    document.dispatchEvent(new CustomEvent('lucia-rows', { detail: rows }));
+  },
+  // Also sent on connecting, because the document may be older than the stream.
+  list: ({ sequence }) => String(sequence) !== main.dataset.sequence && refreshUnlessCostly(),
+  // An order or a label has changed.
+  orders: refreshUnlessCostly,
+  // Some tab is opening the stream, and the others give it time.
+  opening: () => { due = performance.now() + CONNECT; },
+  lost: () => {
+    hasTicks = false;
+    show();
+  },
+  refused: () => {
+    HANDLERS.lost();
+    due = performance.now() + RETRY;
+    // A restart ends every session. If that is the reason, this leads to the sign-in.
+    refresh();
+  },
+};
+
 if (main.dataset.signed === 'yes' && document.querySelector('[data-live]')) {
-  live();
-  // The stream does not cover everything, so some parts poll while the tab is visible.
+  const reopen = subscribe((name, data) => HANDLERS[name](data));
+  // A connection can die silently, and a browser can freeze the tab that has it. Only ticks prove that it is alive.
   setInterval(() => {
-    if (!document.hidden && document.querySelector('[data-poll]')) refresh();
-  }, 4000);
+    if (performance.now() >= due) {
+      [hasTicks, warnAt] = [false, 0];
+      reopen();
+    }
+    if (warnAt < Infinity) show();
+  }, 1000);
+  document.addEventListener('visibilitychange', () => !document.hidden && refresh());
+  for (const [name, has] of [['lucia-refreshed', true], ['lucia-refresh-failed', false]]) {
+    document.addEventListener(name, () => {
+      isCurrent = has;
+      if (hasTicks || !has) show();
+    });
+  }
 }

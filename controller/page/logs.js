@@ -1,6 +1,7 @@
 // Reads and follows a log. The controller has already escaped each line.
 import { ask, element, pause } from './updates.js';
 import { by, showNotice } from './notice.js';
+import { fold } from './text.js';
 import { localStamp } from './time.js';
 
 // The browser lays out only the blocks in view, so their size bounds its work.
@@ -15,9 +16,9 @@ const total = (of) => blocks.reduce((sum, block) => sum + of(block), 0);
 const setText = (id, text) => { if (by(id).textContent !== text) by(id).textContent = text; };
 
 function draw(changed) {
-  const wanted = by('search').value.toLowerCase();
+  const wanted = fold(by('search').value);
   for (const block of changed) {
-    const found = wanted ? block.lines.filter((line) => line.toLowerCase().includes(wanted)) : block.lines;
+    const found = wanted ? block.lines.filter((line) => fold(line).includes(wanted)) : block.lines;
     const [text, node] = [found.join('\n'), block.box.firstChild];
     // Appending keeps what the reader has selected.
     if (text.startsWith(node.data)) node.appendData(text.slice(node.length));

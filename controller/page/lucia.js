@@ -1,10 +1,11 @@
 // The entry point: routes clicks, forms and input to the modules.
 import { call } from './call.js';
+import { forget, restore } from './forms.js';
 import './live.js';
 import * as machines from './machines.js';
 import * as orders from './orders.js';
-import { closeDialog, main, notice, openDialog, showNotice } from './notice.js';
-import { choose, index } from './servers.js';
+import { closeDialog, notice, openDialog, showError, showNotice } from './notice.js';
+import { filterLists } from './servers.js';
 
 const copy = async (button) => {
   const copied = button.parentElement.querySelector('code, textarea');
@@ -15,6 +16,7 @@ const copy = async (button) => {
 async function signOut() {
   const own = (await call('GET', '/api/host/sessions')).sessions.find((session) => session.current);
   if (own) await call('DELETE', `/api/host/sessions/${own.code}`);
+  forget();
   location.assign('/sign-in');
 }
 
@@ -22,12 +24,12 @@ function toggleMenu(button) {
   button.setAttribute('aria-expanded', button.getAttribute('aria-expanded') === 'false');
 }
 
-export const ACTS = { ...machines.ACTS, ...orders.ACTS, copy, menu: toggleMenu, 'sign-out': signOut, 'open-dialog': openDialog, 'close-dialog': closeDialog };
+export const ACTS = { ...machines.ACTS, ...orders.ACTS, copy, menu: toggleMenu, 'sign-out': signOut, 'open-dialog': () => openDialog(), 'close-dialog': closeDialog };
 export const FORMS = { ...machines.FORMS };
 
 // Loaded only where it is used.
 const lazy = (name) => async (element) => (await import(`./${element.closest('[data-module]')?.dataset.module ?? 'jobs'}.js`)).ACTS[name]?.(element);
-for (const part of document.querySelectorAll('[data-jobs], [data-module]')) run(lazy('start'), part);
+const started = [...document.querySelectorAll('[data-jobs], [data-module]')].map((part) => run(lazy('start'), part));
 
 async function run(act, element, button) {
   if (!act || button?.disabled) return;
@@ -38,8 +40,8 @@ async function run(act, element, button) {
     if (button) button.disabled = true;
     await done;
   } catch (error) {
-    const words = error.name === 'NotAllowedError' ? 'Canceled, or not allowed by this browser. Nothing was changed.' : error.message;
-    showNotice(words, true, button ?? element.querySelector?.('[type="submit"]'));
+    const shown = error.name === 'NotAllowedError' ? new Error('Canceled, or not allowed by this browser. Nothing was changed.') : error;
+    showError(shown, element.closest('form'), button ?? element.querySelector('[type="submit"]'));
     // Do not take the focus from a field that is being edited.
     if (button) notice.focus();
   }
@@ -74,9 +76,9 @@ document.addEventListener('input', ({ target }) => {
     target.setCustomValidity('');
     if (target.validity.patternMismatch) target.setCustomValidity(`${target.title}.`);
   }
-  if (target.id === 'list-filter') choose();
+  if (target.type === 'search') filterLists();
 });
 
-index();
-// After load, so that every module is listening.
-addEventListener('load', () => main.dataset.signed === 'yes' && sessionStorage.unsent && import('./forms.js').then(({ restore }) => restore()));
+filterLists();
+// Last, so that every module is listening, and what was typed wins over what a link fills in.
+addEventListener('load', () => Promise.all(started).then(restore));

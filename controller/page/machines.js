@@ -75,6 +75,12 @@ export const ACTS = {
   'open-window': setWindow('POST', { minutes: 30 }, 'New machines can now ask to join.'),
   'close-window': setWindow('DELETE', undefined, 'New machines can no longer ask to join.'),
   'ignore-disk': ({ dataset: { id, label } }) => draft('label', [id], JSON.stringify({ set: Object.fromEntries([label.split('=')]) })),
+  'watch-disk': ({ dataset: { id, label } }) => draft('label', [id], JSON.stringify({ remove: [label] })),
+  unmute: async ({ dataset: { id } }) => {
+    const { hostname } = await call('POST', `/api/host/nodes/${id}/mute`, { seconds: 0 });
+    await refresh();
+    showNotice(`${hostname} is no longer muted.`);
+  },
   reject: machineAction('reject', 'Rejected.', 'Reject this machine? It stays on the list until it is dismissed or restored.'),
   restore: machineAction('restore', 'Machine restored.'),
   dismiss: machineAction('dismiss', 'Machine dismissed.', 'Dismiss this machine? It can ask to join again while the controller accepts new machines.'),

@@ -11,8 +11,29 @@ export const showNotice = (text, bad, near) => {
   notice.classList.toggle('bad', Boolean(bad));
   notice.setAttribute('role', bad ? 'alert' : 'status');
   notice.textContent = text;
+  for (const field of main.querySelectorAll('[aria-invalid]')) field.ariaInvalid = null;
 };
 
-// A document has at most one dialog.
-export const openDialog = () => document.querySelector('dialog:not([open])')?.showModal();
+// An error about one field, which is shown beside it.
+export const invalid = (field, message) => Object.assign(new Error(message), { field });
+
+// The controller starts a message with the path of the member that it refuses, as in "grant.account: must be ...".
+function locate(message, form) {
+  const [, name, rule] = /^(?:invalid body: )?(?:\w+\.)*(\w+): (.*)$/s.exec(message) ?? [];
+  const field = name && form?.querySelector(`[data-field~="${name}"], [id="${name}"], [name="${name}"]`);
+  const label = field?.labels?.[0]?.textContent;
+  return label ? { field, message: `${label}: ${rule}` } : { message };
+}
+
+export function showError(error, form, button) {
+  const { field, message } = error.field ? error : locate(error.message, form);
+  showNotice(message, true, field ?? button);
+  if (field) field.ariaInvalid = 'true';
+}
+
+// Without an id, it opens the document's first dialog.
+export function openDialog(id) {
+  const dialog = id ? by(id) : document.querySelector('dialog');
+  if (dialog && !dialog.open) dialog.showModal();
+}
 export const closeDialog = () => document.querySelector('dialog[open]')?.close();

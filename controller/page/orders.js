@@ -5,8 +5,8 @@ import { by, closeDialog, main, showNotice } from './notice.js';
 import { agree, followOnly, isFollowed, standing } from './standing.js';
 import { asserted, base64, bytes, codeOf, sha256, utf8 } from './text.js';
 
-export async function draft(kind, nodes, body) {
-  const { draft: { intentJson } } = await call('POST', '/api/host/drafts', { kind, nodes, body });
+export async function draft(kind, nodes, body, more = {}) {
+  const { draft: { intentJson } } = await call('POST', '/api/host/drafts', { kind, nodes, body, ...more });
   const code = await codeOf(utf8(intentJson));
   by('draft-code').textContent = code;
   by('draft-link').href = `/orders/${code}`;

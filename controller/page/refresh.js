@@ -1,31 +1,45 @@
 // Fetches the document again and applies what changed. Times keep counting between refreshes.
 import { look } from './call.js';
 import { by, main, notice } from './notice.js';
-import { SLICE, index } from './servers.js';
+import { SLICE, filterLists } from './servers.js';
 import { agree, standing } from './standing.js';
 import { localize } from './time.js';
 
 localize(document);
 
-const keyOf = (node) => node.dataset?.node ?? node.dataset?.key;
+const keyOf = (node) => node.dataset?.node ?? node.dataset?.key ?? (node.nodeName === 'OPTION' ? node.value : undefined);
 
 // Updates `old` in place to match `fresh`, which keeps focus, scroll position and typed input.
 // It yields after each element, so that hundreds of rows do not block input.
 function* morph(old, fresh) {
   if ('own' in old.dataset || old.isEqualNode(fresh)) return;
   // What a reader has filtered out or unfolded stays that way.
-  if (old.nodeName === 'TR') fresh.hidden = old.hidden;
+  if (old.matches('tr, .choose li')) fresh.hidden = old.hidden;
   if (old.nodeName === 'DETAILS') fresh.open = old.open;
   for (const { name } of [...old.attributes]) if (!fresh.hasAttribute(name)) old.removeAttribute(name);
   for (const { name, value } of fresh.attributes) if (old.getAttribute(name) !== value) old.setAttribute(name, value);
-  const keyed = new Map();
-  for (const child of old.children) if (keyOf(child)) keyed.set(keyOf(child), child);
+  yield* morphChildren(old, fresh);
+}
+
+function* morphChildren(old, fresh) {
+  const byKey = ({ children }) => new Map([...children].filter(keyOf).map((child) => [keyOf(child), child]));
+  const [keyed, wanted] = [byKey(old), byKey(fresh)];
+  // What has gone goes first, because moving the others past it would take the focus from them.
+  for (const [key, child] of keyed) if (!wanted.has(key)) child.remove();
+  fresh.prepend(...[...keyed].filter(([key, child]) => child.isPinned && wanted.has(key)).map(([key]) => wanted.get(key)));
   // A message next to a button stays there.
   const past = (node) => (node === notice ? node.nextSibling : node);
+  const drop = (node) => {
+    const next = past(node.nextSibling);
+    node.remove();
+    return next;
+  };
   let at = past(old.firstChild);
   for (const want of [...fresh.childNodes]) {
     const key = keyOf(want);
     const have = key ? keyed.get(key) : at;
+    // The line breaks that stood between them.
+    while (key && have && at?.nodeType === Node.TEXT_NODE) at = drop(at);
     if (!have || have.nodeName !== want.nodeName || keyOf(have) !== key) {
       old.insertBefore(document.adoptNode(want), at);
       continue;
@@ -36,12 +50,11 @@ function* morph(old, fresh) {
     else if (have.data !== want.data) have.data = want.data;
     yield;
   }
-  while (at) {
-    const next = past(at.nextSibling);
-    at.remove();
-    at = next;
-  }
+  while (at) at = drop(at);
 }
+
+// Applies what a script has drawn, in the same way.
+export const redraw = (old, fresh) => Array.from(morphChildren(old, fresh));
 
 const pause = () => new Promise((go) => setTimeout(go));
 
@@ -55,8 +68,21 @@ async function inSlices(steps) {
   }
 }
 
-// The first live part identifies the document's subject.
-const whatOf = (one) => one.querySelector('[data-live]')?.dataset.live;
+// The live parts of a document. The first one identifies its subject.
+const partsOf = (one) => [...one.querySelectorAll('[data-live]')].map(({ dataset }) => dataset.live);
+
+// Every list of choices follows the document, wherever it is. What was chosen stays.
+function refreshChoices(next) {
+  for (const old of main.querySelectorAll('select[id]:not([data-own])')) {
+    const [fresh, { value }] = [next.getElementById(old.id), old];
+    if (!fresh || fresh.isEqualNode(old)) continue;
+    // A copy, because a live part around the list still needs the original.
+    redraw(old, fresh.cloneNode(true));
+    // A choice that has gone must not become another one unnoticed.
+    old.value = value;
+    old.required ||= old.selectedIndex < 0 && !old.querySelector('[value=""]');
+  }
+}
 
 // A call during a refresh queues one more, and waits for it.
 let refreshing = null;
@@ -68,15 +94,16 @@ export function refresh() {
       await new Promise((go) => setTimeout(go, 250));
       again = false;
       const next = await look(location.pathname + location.search);
-      if (!next) return;
-      // The subject changed or is gone, so nothing shown is still valid.
-      if (whatOf(next) !== whatOf(document)) {
-        // Start at the top, which says what happened.
-        history.scrollRestoration = 'manual';
+      if (!next) throw new Error('no document');
+      // Other parts need other scripts. Typed input survives the reload.
+      if (String(partsOf(next)) !== String(partsOf(document))) {
+        // If the subject changed or is gone, start at the top, which says what happened.
+        if (partsOf(next)[0] !== partsOf(document)[0]) history.scrollRestoration = 'manual';
         location.reload();
         return;
       }
       localize(next);
+      refreshChoices(next);
       document.title = next.title;
       if (next.getElementById('to-sign')) by('to-sign')?.replaceWith(next.getElementById('to-sign'));
       const [heading, title] = [document, next].map((one) => one.querySelector('h1'));
@@ -93,11 +120,11 @@ export function refresh() {
       by('as-of').textContent = asOf?.textContent ?? '';
       hear(asOf?.dateTime);
       main.dataset.sequence = next.getElementById('main')?.dataset.sequence ?? '';
-      index();
+      filterLists();
       countDown();
       document.dispatchEvent(new CustomEvent('lucia-refreshed', { detail: next }));
     }
-  })().catch(() => {}).finally(() => { refreshing = null; });
+  })().catch(() => { document.dispatchEvent(new Event('lucia-refresh-failed')); }).finally(() => { refreshing = null; });
   return refreshing;
 }
 

@@ -40,7 +40,9 @@ pub(super) fn authenticate_member(
     if matches!(takes, RequiredCredential::Proof) {
         return Err(Refusal::actor_required("a session tried a call that requires an owner key"));
     }
-    let uses = head.method != Method::GET || !head.headers.contains_key(super::pages::BACKGROUND);
+    // A server's page asks for its services by itself, which must not keep a session alive either.
+    let is_read = head.method == Method::GET || matches!(route.row, Route::People(PeopleCall::Ask));
+    let uses = !is_read || !head.headers.contains_key(super::pages::BACKGROUND);
     let session = state.shared.parts.people.authenticate_session(token, uses)?;
     if head.method != Method::GET {
         check_origin(state.shared.origin.as_ref(), &head.headers)?;

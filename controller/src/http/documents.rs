@@ -217,9 +217,10 @@ impl PageRequest {
                     let from = view.server_time.minus(Duration::from_secs(u64::from(days) * 86_400));
                     parts.history.view(id, Some(from), ServerHistory::POINTS).ok()
                 };
+                let earlier = parts.history.last_hour_before_start(id);
                 let history = match self.parse_query_param("days")?.map(NonZeroU16::get) {
                     Some(days) => Some(ServerHistory::new(days, usage(days).as_ref())),
-                    None if !view.samples.is_empty() => None,
+                    None if !view.samples.is_empty() || !earlier.is_empty() => None,
                     // The last hour is empty, so show when the node last reported.
                     None => {
                         let days = ServerHistory::shortest_covering_range_days(usage(ServerHistory::DAYS_MAX).as_ref());
@@ -232,6 +233,7 @@ impl PageRequest {
                 render(
                     &ServerPage::new(frame(view.node.hostname.as_str()), &facts)
                         .with_orders_outages_and_hardware(record)
+                        .with_earlier_means(&earlier)
                         .with_history(history)
                         .with_headlines(self.script_headlines(parts))
                         .with_stacks(parts.orders.stacks_of(id).as_slice())
@@ -313,7 +315,7 @@ impl PageRequest {
             Page::JoinTokens => {
                 let (list, view) = (parts.fleet.register(), parts.join_tokens_view());
                 let tokens = list.as_ref().map(|list| sort_for_display(&list.join_tokens, parts.clock.now()));
-                let names = &parts.list_nodes().nodes.into_iter().map(|node| (node.node_id, node.hostname)).collect();
+                let names = &parts.fleet.hostnames_including_removed();
                 render(&JoinTokensPage {
                     frame: frame("Join tokens"),
                     tokens,

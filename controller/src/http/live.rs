@@ -1,5 +1,5 @@
 //! Live updates as Server-Sent Events. While there are watchers, all nodes are polled every two seconds and rendered
-//! once for all of them. In a large fleet that would be megabytes, so watchers are asked to fetch what they show instead.
+//! once for all of them. In a large fleet that would be megabytes, so watchers fetch what they show at each tick instead.
 //!
 //! A slow reader is disconnected and reconnects. A stream in a session ends with the session and does not extend it. A
 //! stream authenticated by proof ends after an hour, or as soon as its owner or key leaves the roster.
@@ -163,9 +163,6 @@ impl AppState {
             let mut update = diff_events(&previous, &new);
             if send_keepalive {
                 update.push_str(&keepalive_event(now));
-                if is_large {
-                    update.push_str(&sse_event("poll", &()));
-                }
             }
             let update = (!update.is_empty()).then(|| Bytes::from(update));
             hub.broadcast(&Bytes::from(snapshot_events(&new, now)), update.as_ref());
@@ -204,6 +201,7 @@ mod tests {
             storage: text("2 %"),
             temperature: text("–"),
             certificate: text("6 days"),
+            marks: String::new(),
             look: String::new(),
         }
     }

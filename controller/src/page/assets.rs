@@ -58,6 +58,9 @@ assets! {
     Passkeys "passkeys.js";
     Refresh "refresh.js";
     Servers "servers.js";
+    Services "services.js";
+    Scripts "scripts.js";
+    Stream "stream.js";
     ServersStyle "servers.css";
     Standing "standing.js";
     Tabs "tabs.js";

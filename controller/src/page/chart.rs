@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use lucia_people::api::history::{HistoryPoint, HistoryView};
 use lucia_people::api::host_api::Sample;
-use lucia_people::text::usage_text::{HistorySeries, SERIES};
+use lucia_people::text::usage_text::{HistorySeries, SERIES, UsageUnit};
 use lucia_proto::base::limits::{HEARTBEAT_FRESH, SAMPLES_AGE_MAX};
 use lucia_proto::base::time::UnixTime;
 
@@ -80,6 +80,8 @@ fn format_values_and_min_avg_max(
 
 /// Samples further apart than this mean missed heartbeats, so no line connects them.
 const GAP: Duration = Duration::from_secs(90);
+/// The same after a mean, which stands for the five minutes that follow it.
+const MEAN_GAP: Duration = GAP.saturating_add(Duration::from_secs(300));
 
 /// Returns the path of a load sparkline. It uses relative integer coordinates, since a list holds hundreds. The top is
 /// the highest load, and at least 1.
@@ -108,32 +110,37 @@ fn round_to_i32(value: f64) -> i32 {
 /// One charted quantity of a sample.
 struct Measure {
     name: &'static str,
-    unit: &'static str,
+    unit: UsageUnit,
     /// The top of the chart, or `None` to use the highest value.
     top: Option<f64>,
     value_of: fn(&Sample) -> Option<f64>,
 }
 
 const MEASURES: &[Measure] = &[
-    Measure { name: "CPU", unit: " %", top: Some(100.0), value_of: |sample| sample.cpu_percent },
-    Measure { name: "Load", unit: "", top: None, value_of: |sample| sample.load_average },
+    Measure { name: "CPU", unit: UsageUnit::Percent, top: Some(100.0), value_of: |sample| sample.cpu_percent },
+    Measure { name: "Load", unit: UsageUnit::Load, top: None, value_of: |sample| sample.load_average },
     Measure {
         name: "Memory",
-        unit: " %",
+        unit: UsageUnit::Percent,
         top: Some(100.0),
         value_of: |sample| used_percent(Some(sample.memory_total_bytes), Some(sample.memory_available_bytes)),
     },
     Measure {
         name: "Root disk",
-        unit: " %",
+        unit: UsageUnit::Percent,
         top: Some(100.0),
         value_of: |sample| used_percent(sample.storage_total_bytes, sample.storage_available_bytes),
     },
-    Measure { name: "Temperature", unit: " °C", top: Some(100.0), value_of: |sample| sample.cpu_temperature_celsius },
-    Measure { name: "GPU", unit: " %", top: Some(100.0), value_of: |sample| sample.gpu_percent },
+    Measure {
+        name: "Temperature",
+        unit: UsageUnit::Celsius,
+        top: Some(100.0),
+        value_of: |sample| sample.cpu_temperature_celsius,
+    },
+    Measure { name: "GPU", unit: UsageUnit::Percent, top: Some(100.0), value_of: |sample| sample.gpu_percent },
     Measure {
         name: "GPU temperature",
-        unit: " °C",
+        unit: UsageUnit::Celsius,
         top: Some(100.0),
         value_of: |sample| sample.gpu_temperature_celsius,
     },
@@ -145,27 +152,32 @@ fn used_percent(total: Option<u64>, available: Option<u64>) -> Option<f64> {
     (total > 0).then(|| total.saturating_sub(available) as f64 * 100.0 / total as f64)
 }
 
-/// A chart of each thing that was measured.
-pub(crate) fn recent_sample_charts(samples: &[Sample], now: UnixTime) -> Vec<Chart> {
-    MEASURES.iter().filter_map(|measure| chart_for_measure(measure, samples, now)).collect()
+/// A chart of each thing that was measured. `earlier` has the five-minute means from before the controller started.
+pub(crate) fn recent_sample_charts(earlier: &[HistoryPoint], samples: &[Sample], now: UnixTime) -> Vec<Chart> {
+    MEASURES.iter().filter_map(|measure| chart_for_measure(measure, earlier, samples, now)).collect()
 }
 
-fn chart_for_measure(measure: &Measure, samples: &[Sample], now: UnixTime) -> Option<Chart> {
-    let values = || samples.iter().filter_map(measure.value_of);
-    let last = values().next_back()?;
-    let measured = samples.iter().rfind(|sample| (measure.value_of)(sample).is_some())?.at;
+fn chart_for_measure(measure: &Measure, earlier: &[HistoryPoint], samples: &[Sample], now: UnixTime) -> Option<Chart> {
+    let series = SERIES.iter().find(|series| series.name == measure.name);
+    let earlier = earlier.iter().filter(|mean| samples.first().is_none_or(|first| mean.at < first.at));
+    // Each point has its time, its value, and how long it may be until the next.
+    let means = earlier.map(|mean| (mean.at, series.and_then(|series| (series.value)(mean)), MEAN_GAP));
+    let points: Vec<_> = means.chain(samples.iter().map(|it| (it.at, (measure.value_of)(it), GAP))).collect();
+    let timed: Vec<_> = points.iter().filter_map(|(at, value, _)| Some((*at, (*value)?))).collect();
+    let values = || timed.iter().map(|(_, value)| *value);
+    let &(measured, last) = timed.last()?;
     let old = (now.since(measured) >= HEARTBEAT_FRESH).then(|| (measured, format_time_ago(now, measured)));
     let (low, high) = values().fold((last, last), |(low, high), value| (low.min(value), high.max(value)));
     let top = measure.top.unwrap_or(high).max(1.0).ceil();
     let mut lines = Vec::new();
     let mut line = String::new();
-    let mut before: Option<UnixTime> = None;
-    for sample in samples {
-        if before.replace(sample.at).is_some_and(|before| sample.at.since(before) > GAP) && !line.is_empty() {
+    let mut due: Option<UnixTime> = None;
+    for &(at, value, gap) in &points {
+        if due.replace(at.plus(gap)).is_some_and(|due| at > due) && !line.is_empty() {
             lines.push(std::mem::take(&mut line));
         }
-        match (measure.value_of)(sample) {
-            Some(value) => line.push_str(&svg_point(sample.at, now, value / top)),
+        match value {
+            Some(value) => line.push_str(&svg_point(at, now, value / top)),
             None if line.is_empty() => {}
             None => lines.push(std::mem::take(&mut line)),
         }
@@ -177,12 +189,15 @@ fn chart_for_measure(measure: &Measure, samples: &[Sample], now: UnixTime) -> Op
     for line in lines.iter_mut().filter(|line| line.matches(',').count() == 1) {
         *line = line.repeat(2);
     }
-    let unit = measure.unit;
+    let unit = match measure.unit {
+        UsageUnit::Percent => " %",
+        UsageUnit::Celsius => " °C",
+        UsageUnit::Load | UsageUnit::Rate => "",
+    };
     let when = old.as_ref().map_or("now", |(_, ago)| ago.as_str());
     let words =
         format!("{}: {when} {last:.1}{unit}, between {low:.1} and {high:.1}{unit} in the last hour", measure.name);
-    let timed: Vec<_> = samples.iter().filter_map(|sample| Some((sample.at, (measure.value_of)(sample)?))).collect();
-    let in_words = |value: f64| if unit.is_empty() { format!("{value:.1}") } else { format!("{value:.0}{unit}") };
+    let in_words = |value: f64| measure.unit.format_value(value);
     let (values, range) = format_values_and_min_avg_max(&timed, now, in_words);
     let (now, value_ticks, seconds) = (in_words(last), [top, top / 2.0, 0.0].map(in_words), SAMPLES_AGE_MAX.as_secs());
     Some(Chart { name: measure.name, now, old, value_ticks, words, lines, seconds, values, range })
@@ -250,15 +265,15 @@ mod tests {
     #[test]
     fn hour_chart_has_gaps_and_a_text_alternative() {
         let now = UnixTime::from_secs(10_000);
-        assert_eq!(recent_sample_charts(&[], now), []);
+        assert_eq!(recent_sample_charts(&[], &[], now), []);
         let samples = [sample(6400, Some(2.0)), sample(8200, None), sample(9100, Some(4.0)), sample(10_000, Some(1.0))];
-        let drawn = recent_sample_charts(&samples, now);
+        let drawn = recent_sample_charts(&[], &samples, now);
         assert_eq!(drawn.iter().map(|chart| chart.name).collect::<Vec<_>>(), ["Load", "Memory"]);
         // A missing value or a missed heartbeat ends a line.
         assert_eq!(drawn[0].lines, ["0.0,30.0 0.0,30.0 ", "225.0,0.0 225.0,0.0 ", "300.0,45.0 300.0,45.0 "]);
         assert_eq!(drawn[0].newest_point(), Some("300.0,45.0"));
         let near = [sample(9910, Some(4.0)), sample(10_000, Some(1.0))];
-        assert_eq!(recent_sample_charts(&near, now)[0].lines, ["292.5,0.0 300.0,45.0 "]);
+        assert_eq!(recent_sample_charts(&[], &near, now)[0].lines, ["292.5,0.0 300.0,45.0 "]);
         assert!(["Load", "now 1.0", "4.0"].iter().all(|word| drawn[0].words.contains(word)), "{}", drawn[0].words);
         assert_eq!((drawn[1].now.as_str(), drawn[1].lines.len()), ("75 %", 4));
         assert_eq!(drawn[0].old, None);
@@ -271,7 +286,7 @@ mod tests {
     fn stale_value_shows_its_age() {
         let at = UnixTime::from_secs(10_000);
         let old = |secs: u64| {
-            recent_sample_charts(&[sample(10_000, Some(2.0))], UnixTime::from_secs(10_000 + secs))[0].old.clone()
+            recent_sample_charts(&[], &[sample(10_000, Some(2.0))], UnixTime::from_secs(10_000 + secs))[0].old.clone()
         };
         assert_eq!(old(119), None);
         assert_eq!(old(120), Some((at, "2 min ago".to_owned())));

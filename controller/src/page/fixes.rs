@@ -11,6 +11,8 @@ pub(super) enum FixButton {
     Link(&'static str, String),
     /// Sets this label.
     IgnoreDisk(String),
+    /// One link for each failed service, once the node has named them.
+    RestartUnits,
     CheckUpdates,
     RemoveNode,
 }
@@ -25,7 +27,8 @@ pub(super) fn fix_button(finding: &Finding, node: &NodeId) -> Option<FixButton> 
         Finding::MoreDisks(_) => FixButton::IgnoreDisk(ignore_label(MORE_DISKS)),
         Finding::UpdateCheckFailed(..) => FixButton::CheckUpdates,
         Finding::Revoked(..) | Finding::Blocked(_) | Finding::Left(_) => FixButton::RemoveNode,
-        Finding::FailedUnits(..) | Finding::MemoryFull(_) => link("Show services", "#tab=services"),
+        Finding::FailedUnits(..) => FixButton::RestartUnits,
+        Finding::MemoryFull(_) => link("Show services", "#tab=services"),
         Finding::AgentRolledBack(..) => {
             link("Read its log", &format!("/logs#node={node}&source=lucia-node-agent.service"))
         }

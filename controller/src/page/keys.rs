@@ -1,10 +1,10 @@
 //! The SSH keys that nodes report, and the forms that grant or revoke one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use askama::Template;
 use lucia_people::api::labels::LabelsView;
-use lucia_people::api::states::{NodeStates, StateCondition, StateGroup, group_lines};
+use lucia_people::api::states::{NodeStates, StateCondition, StateGroup, StateLine, group_lines};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::text::escape;
 use lucia_proto::orders::ssh_key::{BadSshKey, SshKeyKind};
@@ -28,6 +28,8 @@ pub(crate) struct KeysPage<'a> {
     /// The key types that nodes accept, separated by spaces.
     kinds: String,
     labels: BTreeMap<NodeId, String>,
+    /// Each node's index in `nodes`.
+    indexes: BTreeMap<&'a NodeId, usize>,
 }
 
 fn invalid_key_message(error: &BadSshKey) -> String {
@@ -37,6 +39,12 @@ fn invalid_key_message(error: &BadSshKey) -> String {
 fn name_nodes(nodes: &[&NodeStates]) -> String {
     let names: Vec<_> = nodes.iter().map(|node| node.hostname.to_string()).collect();
     super::filter::abbreviated_list(&names, NODES_NAMED)
+}
+
+/// The accounts that the node is known to allow, with spaces between.
+fn accounts_with_keys(node: &NodeStates) -> String {
+    let installed = node.lines.iter().filter(|line| line.condition == StateCondition::Installed);
+    Vec::from_iter(installed.map(StateLine::account).collect::<BTreeSet<_>>()).join(" ")
 }
 
 const fn tone(condition: &StateCondition) -> Tone {
@@ -59,7 +67,8 @@ impl<'a> KeysPage<'a> {
                 *added <= ROWS_PER_NODE
             })
         });
-        Self { frame, omitted_rows: total - groups.len(), groups, nodes, kinds, labels: BTreeMap::new() }
+        let indexes = nodes.iter().map(|node| &node.node_id).zip(0..).collect();
+        Self { indexes, frame, omitted_rows: total - groups.len(), groups, nodes, kinds, labels: BTreeMap::new() }
     }
 
     pub(crate) fn with_labels(self, view: LabelsView) -> Self {
@@ -67,6 +76,13 @@ impl<'a> KeysPage<'a> {
             labels: view.nodes.into_iter().map(|node| (node.node_id, space_separated_labels(&node.labels))).collect(),
             ..self
         }
+    }
+
+    /// A row's nodes as ranges of indexes, such as `0-11 14-14`. Their ids would make a large fleet's page huge.
+    fn positions(&self, group: &StateGroup<'_>) -> String {
+        let indexes: Vec<_> = group.nodes.iter().filter_map(|node| self.indexes.get(&node.node_id).copied()).collect();
+        let ranges = indexes.chunk_by(|before, next| before + 1 == *next);
+        Vec::from_iter(ranges.filter_map(|run| Some(format!("{}-{}", run.first()?, run.last()?)))).join(" ")
     }
 
     /// Names the nodes whose keys are not, or not fully, known.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use askama::Template;
 use lucia_people::api::agents::{AgentLine, Obstacle};
+use lucia_people::api::history::HistoryPoint;
 use lucia_people::api::host_api::{EventLine, NodeLine, NodeView, RenameStep};
 use lucia_people::api::labels::Labels;
 use lucia_people::api::owner_api::DraftLine;
@@ -14,7 +15,7 @@ use lucia_people::diagnosis::node_status::NodeStatus;
 use lucia_people::diagnosis::{Diagnosis, likely_clone_cause};
 use lucia_people::text::display::{actor_display_name, describe_event, describe_order_refusal};
 use lucia_people::text::update_text::{describe_unlisted_count, describe_update_count, update_check_sections};
-use lucia_people::text::usage_text::{describe_disks, describe_interfaces};
+use lucia_people::text::usage_text::{describe_disks, describe_interfaces, ignored_disks};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::RENEW_UNDER;
 use lucia_proto::base::text::{escape, pluralize};
@@ -186,7 +187,7 @@ impl<'a> ServerPage<'a> {
             stacks: Vec::new(),
             headlines: ScriptHeadlines::new(),
             certificate: certificate_rows(view, certificate, now),
-            charts: recent_sample_charts(&view.samples, now),
+            charts: recent_sample_charts(&[], &view.samples, now),
             instances,
             likely: freeze.and_then(|frozen| likely_clone_cause(&frozen.instances)),
             frozen: freeze.map(|frozen| format_time_ago(now, frozen.at)),
@@ -197,6 +198,11 @@ impl<'a> ServerPage<'a> {
             split: split_clones_button(view).filter(|_| drafts && why.frozen && line.removal.is_none()),
             frame,
         }
+    }
+
+    /// Fills the part of the last hour that lies before the controller's start.
+    pub(crate) fn with_earlier_means(self, earlier: &[HistoryPoint]) -> Self {
+        Self { charts: recent_sample_charts(earlier, &self.view.samples, self.frame.now), ..self }
     }
 
     /// Charts this history in place of the last hour.

@@ -18,6 +18,7 @@ use lucia_people::diagnosis::NextStep;
 use lucia_people::diagnosis::disks::{fullest_disk_percent, percent_used};
 use lucia_people::diagnosis::node_status::NodeStatus;
 use lucia_people::text::display::describe_phase;
+use lucia_people::text::usage_text::{UsageUnit, ignored_disks};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::text::{escape, format_bytes, pluralize};
 use lucia_proto::base::time::UnixTime;
@@ -111,14 +112,19 @@ pub(crate) fn format_live_cells(row: &ServerRow, now: UnixTime) -> LiveNodeCells
         ("updates", checked.is_some_and(|updates| updates.count > 0)),
         ("security", checked.is_some_and(|updates| updates.security_count > 0)),
         ("reboot", updates.is_some_and(|updates| updates.restart_required)),
+        ("muted", line.muted_until.is_some()),
     ];
+    let ignored = ignored_disks(line, row.usage.as_ref()).into_iter().map(|(_, mount)| format!("disk {mount} ignored"));
+    let marks: Vec<_> = line.muted_until.map(|_| "muted".to_owned()).into_iter().chain(ignored).collect();
     LiveNodeCells {
         name: line.hostname.to_string(),
         state: state.to_owned(),
         tone,
         rank: sort_rank(status, !look.is_empty()),
         flags: flags.iter().filter_map(|(flag, is)| is.then_some(*flag)).collect::<Vec<_>>().join(" "),
-        cpu: or_placeholder(sample.and_then(|sample| sample.cpu_percent).map(|cpu| format!("{cpu:.0} %"))),
+        cpu: or_placeholder(
+            sample.and_then(|sample| sample.cpu_percent).map(|cpu| UsageUnit::Percent.format_value(cpu)),
+        ),
         updates: or_placeholder(updates.and_then(describe_updates)),
         system: or_placeholder(software.map(|software| escape(&software.os).replace(" GNU/Linux", ""))),
         address: or_placeholder(line.address),
@@ -138,6 +144,7 @@ pub(crate) fn format_live_cells(row: &ServerRow, now: UnixTime) -> LiveNodeCells
         ),
         certificate: or_placeholder(line.certificate_expires_at.map(|until| format_time_left(now, until))),
         look,
+        marks: marks.join("; "),
     }
 }
 

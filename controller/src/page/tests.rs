@@ -397,7 +397,8 @@ fn the_page_of_300_nodes_stays_under_150_kib() {
         Asset::UpdatesStyle,
         Asset::Logs,
         Asset::Export,
-        Asset::Forms,
+        Asset::Scripts,
+        Asset::Services,
         Asset::ListStyle,
         Asset::Passkeys,
     ];

@@ -5,8 +5,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use lucia_daemon::failure::Failure;
-use lucia_people::api::history::HistoryView;
+use lucia_people::api::history::{HistoryPoint, HistoryView};
 use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::limits::SAMPLES_AGE_MAX;
 use lucia_proto::base::time::{Clock, UnixTime};
 
 use super::fleet::Fleet;
@@ -31,6 +32,7 @@ pub struct UsageHistory {
     journal: Arc<JournalStore>,
     fleet: Arc<Fleet>,
     keep_days: u64,
+    started_at: UnixTime,
     /// Held while means move from memory to the database, so that a reader finds them in one of the two.
     rows: Mutex<HistoryStore>,
     /// The node whose turn was last. Taken before `rows`.
@@ -45,7 +47,7 @@ impl UsageHistory {
         let Foundation { clock, store, journal, .. } = foundation.clone();
         let (rows, (last, swept, failures)) =
             (Mutex::new(HistoryStore::new(Arc::clone(&store.database))), Default::default());
-        Self { clock, journal, fleet, keep_days, rows, last, swept, failures }
+        Self { started_at: clock.now(), clock, journal, fleet, keep_days, rows, last, swept, failures }
     }
 
     /// A node's usage since `after`, by default for the last 24 hours, in at most `limit` points.
@@ -68,6 +70,17 @@ impl UsageHistory {
         let step_seconds = (now / STEP - after / STEP).div_ceil(limit.max(1) as u64).max(1) * STEP;
         let points = downsample(&means, from..=now, step_seconds);
         Ok(HistoryView { server_time, from: UnixTime::from_secs(from), step_seconds, keep_days, points })
+    }
+
+    /// The means of the last hour for which no samples are left, because those do not survive a restart.
+    pub(crate) fn last_hour_before_start(&self, node: &NodeId) -> Vec<HistoryPoint> {
+        let from = self.clock.now().minus(SAMPLES_AGE_MAX);
+        if from >= self.started_at {
+            return Vec::new();
+        }
+        // What is still in memory was measured since the start.
+        let stored = lock(&self.rows).read(node, from.secs()).map(|history| history.means).unwrap_or_default();
+        downsample(&stored, (from.secs() / STEP + 1) * STEP..=self.started_at.secs(), STEP)
     }
 
     /// When a node was offline and came back, oldest first. A failure to read is reported by [`Self::view`].

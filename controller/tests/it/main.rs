@@ -41,7 +41,9 @@ mod webdriver;
 
 mod system {
     pub(crate) mod axe;
+    mod page_forms;
     mod page_lists;
+    mod page_live;
     mod page_passkey;
     mod page_servers;
     mod page_updates;

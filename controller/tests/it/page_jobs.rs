@@ -36,7 +36,7 @@ pub(crate) const HOSTILE: &str =
     "sécret </pre><img src=x onerror=\"window.hacked=1\">\n\u{1b}[2J\u{202e}<script>window.hacked=1</script>\n";
 
 /// A heartbeat of a current agent that allows scripts only. Returns the order in the reply.
-fn beat(site: &Site, world: &OrderWorld, node: &Machine, accepted: &[OrderId]) -> Option<OrderId> {
+pub(crate) fn beat(site: &Site, world: &OrderWorld, node: &Machine, accepted: &[OrderId]) -> Option<OrderId> {
     let policy =
         OrderPolicy::forbid_all().with_rule(OrderKind::Exec, Rule::Allow).with_rule(OrderKind::ExecStop, Rule::Allow);
     let outcomes: Vec<Value> = accepted.iter().map(|order| json!({"intent": order})).collect();
@@ -92,7 +92,7 @@ pub(crate) fn open_drafted_order(browser: &Browser) {
 }
 
 pub(crate) fn take_screenshots(browser: &Browser, name: &str) {
-    for (width, scheme) in [(360, "light"), (1280, "dark"), (1280, "light")] {
+    for (width, scheme) in [(360, "light"), (390, "dark"), (1280, "dark"), (1280, "light")] {
         browser.set_width(width);
         browser.set_color_scheme(scheme);
         assert!(browser.is_true("document.documentElement.scrollWidth <= innerWidth"), "{name} is too wide at {width}");

@@ -25,7 +25,8 @@ use crate::site::{Site, request};
 use crate::webdriver::Browser;
 
 /// The line of a public key file, with a comment that is not signed.
-const KEY: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAABAgMEBQYHCAkKCwwNDg8QERITFBUWFxgZGhscHR4f alice@laptop";
+pub(crate) const KEY: &str =
+    "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAABAgMEBQYHCAkKCwwNDg8QERITFBUWFxgZGhscHR4f alice@laptop";
 const PRINT: &str = "SHA256:";
 
 /// A browser in which alice has signed in.
@@ -121,7 +122,7 @@ pub(crate) fn beat_with_states(
 }
 
 /// The node reports that it has exactly these keys.
-fn report_keys(site: &Site, world: &OrderWorld, node: &Machine, entries: Vec<StateStatus>) {
+pub(crate) fn report_keys(site: &Site, world: &OrderWorld, node: &Machine, entries: Vec<StateStatus>) {
     let report = StatusReport { stacks: Default::default(), entries: entries.into_iter().collect(), problem: None };
     beat_with_states(site, world, node, Vec::new(), Some(&report));
 }
@@ -288,11 +289,13 @@ mod system {
         // A link from a server's page selects that server.
         browser.go(&format!("/keys#{}", other.id()));
         browser.until("the linked node", |browser| element_text(browser, "chosen") == "1 selected");
-        // Its button revokes it in the whole fleet.
+        // Its button can revoke it in the whole fleet.
         browser.go("/keys");
         browser.wait_until_live();
         set_reload_marker(&browser);
         browser.click("[data-act='revoke-key']");
+        browser.click("#revoke-form [value=fleet]");
+        browser.click("#revoke-form [type=submit]");
         let (code, view) = latest_draft(&site, &world, &browser);
         let read = view.draft.parse().unwrap();
         let Body::SshKey(SshKeyOrder::Revoke(revocation)) = read.body() else { panic!("another order") };
@@ -446,9 +449,6 @@ mod system {
         browser.click("[data-act=open-dialog]");
         browser.type_in("#account", "alise");
         browser.type_in("#key-label", "laptop");
-        browser.until("a word on the account", |browser| {
-            browser.is_true("!document.getElementById('account-new').hidden")
-        });
         browser.run(&format!("document.querySelector(\"#choose input[value='{}']\").click()", node.id()));
         let submit = "#keys-form button[type='submit']";
         for (key, why) in
@@ -457,7 +457,7 @@ mod system {
             browser.run(&format!("document.getElementById('key-text').value = {}", value!(key)));
             browser.click(submit);
             wait_for_key_error(&browser, why);
-            is_beside(&browser, submit);
+            is_beside(&browser, "#key-text");
         }
         browser.screenshot("key-refused");
         let drafts: DraftsView = call(&site, &world.alice, "GET", PeopleCall::Drafts.path(), "").read();

@@ -114,13 +114,28 @@ impl Site {
     }
 
     fn start(dir: Scratch, root: CertificateDer<'static>, more: &str, timeouts: Timeouts) -> Self {
-        let now = SystemClock.now();
+        Self::start_with_clock(dir, root, more, timeouts, (SystemClock.now(), Arc::default()))
+    }
+
+    /// Stops the controller, and starts it again on another port, with the default settings.
+    pub(crate) fn restart(mut self) -> Self {
+        self.stop();
+        let (dir, time) = (std::mem::replace(&mut self.dir, Scratch::new()), (self.at, Arc::clone(&self.clock)));
+        Self::start_with_clock(dir, self.root.clone(), "", Timeouts::default(), time)
+    }
+
+    fn start_with_clock(
+        dir: Scratch,
+        root: CertificateDer<'static>,
+        more: &str,
+        timeouts: Timeouts,
+        (now, clock): (UnixTime, Arc<ShiftedClock>),
+    ) -> Self {
         let ca = TestCa::new(now);
         std::fs::write(dir.path().join("root.pem"), ca.root_pem()).unwrap();
         let text = settings(dir.path(), more);
         let config = Config::parse(&text).unwrap();
         let (sender, receiver) = mpsc::channel();
-        let clock = Arc::new(ShiftedClock::default());
         let (its, (stop, mut stop_request)) = (Arc::clone(&clock), watch::channel(false));
         let thread = std::thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();

@@ -8,6 +8,7 @@ use lucia_people::api::labels::Labels;
 use lucia_people::api::updates::UpdatesLine;
 use lucia_people::diagnosis::disks::{fullest_disk_percent, percent_used};
 use lucia_people::text::table::{Tone, plain_cell, plain_cell_or, render_table_or_message};
+use lucia_people::text::usage_text::UsageUnit;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::text::{escape, format_duration};
@@ -115,7 +116,7 @@ fn cpu_memory_disk_percentages(view: Option<&NodeView>) -> [Option<String>; 3] {
         view.zip(sample).and_then(|(view, sample)| fullest_disk_percent(&view.node, sample, view.usage.as_ref()));
     let memory = sample.and_then(|sample| percent_used(sample.memory_total_bytes, sample.memory_available_bytes));
     [
-        sample.and_then(|sample| sample.cpu_percent).map(|percent| format!("{percent:.0} %")),
+        sample.and_then(|sample| sample.cpu_percent).map(|percent| UsageUnit::Percent.format_value(percent)),
         memory.map(|percent| format!("{percent} %")),
         fullest.map(|percent| format!("{percent} %")),
     ]

@@ -23,8 +23,8 @@ pub(super) const OPTIONAL_COLUMNS: [(&str, &str); 13] = [
 ];
 
 /// The counts above the list, as words of [`LiveNodeCells::flags`].
-pub(super) const COUNTS: [&str; 9] =
-    ["attention", "offline", "stale", "frozen", "barred", "left", "updates", "security", "reboot"];
+pub(super) const COUNTS: [&str; 10] =
+    ["attention", "offline", "stale", "frozen", "barred", "left", "updates", "security", "reboot", "muted"];
 
 /// A node in the list.
 pub(super) struct NodeListRow {
@@ -79,4 +79,6 @@ pub(crate) struct LiveNodeCells {
     pub(crate) certificate: String,
     /// What needs attention, or empty.
     pub(crate) look: String,
+    /// What an owner has silenced, or empty.
+    pub(crate) marks: String,
 }

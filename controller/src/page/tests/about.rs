@@ -35,7 +35,7 @@ fn key_form_has_the_controller_error_messages() {
     ] {
         let (_, words) = text.split_once(&format!(" data-{at}=\"")).unwrap();
         assert!(words.split('"').next().unwrap().contains(&escaped(&bad.to_string())), "{at}");
-        assert!(script().contains(&format!("new Error(dataset.{at})")), "{at}");
+        assert!(script().contains(&format!("invalid(field, dataset.{at})")), "{at}");
     }
     assert!(text.contains("data-kinds=\"ssh-ed25519 ecdsa-sha2-nistp256 ssh-rsa sk-ssh-ed25519@openssh.com"));
 }

@@ -98,6 +98,7 @@ fn form_is_restored_except_for_private_keys() {
     let browser = signed_in(&site, &world);
     let value = |id: &str| browser.run(&format!("return document.getElementById('{id}').value"));
     for (script, restored) in [("echo hello", "echo hello"), ("echo -----BEGIN OPENSSH PRIVATE KEY-----", "")] {
+        browser.go("/");
         browser.go("/run");
         browser.type_in("#script", script);
         browser.type_in("#user", "2");
@@ -106,7 +107,8 @@ fn form_is_restored_except_for_private_keys() {
         assert_eq!(value("script"), script);
         browser.click(&format!("#choose [value='{}']", node.id()));
         assert_eq!(site.operator_call("DELETE", "/api/host/sessions", "").status, 200);
-        browser.click("#run-form [type=submit]");
+        // A refresh may notice it first.
+        browser.run("document.getElementById('run-form')?.requestSubmit()");
         browser.wait_for_path("/sign-in");
         assert!(browser.is_true("sessionStorage.length === 1 && !JSON.stringify(sessionStorage).includes('PRIVATE')"));
         browser.click("[data-act=sign-in]");

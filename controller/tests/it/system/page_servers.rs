@@ -28,7 +28,7 @@ const LEFT: char = '\u{e012}';
 const DOWN: char = '\u{e015}';
 
 /// A heartbeat of a healthy node, with these members changed.
-fn beat(site: &Site, world: &OrderWorld, node: &Machine, more: Value) {
+pub(super) fn beat(site: &Site, world: &OrderWorld, node: &Machine, more: Value) {
     let mut beat = json!(node.heartbeat_report());
     beat["features"] = json!(agent::supported_features());
     beat["extensions"] =

@@ -27,15 +27,15 @@ use crate::system::axe::{findings_now, load_axe};
 use crate::webdriver::Browser;
 
 /// A fleet with alice signed in.
-struct UpdatesSite {
-    browser: Browser,
-    site: Site,
-    world: OrderWorld,
+pub(super) struct UpdatesSite {
+    pub(super) browser: Browser,
+    pub(super) site: Site,
+    pub(super) world: OrderWorld,
     axe: String,
 }
 
 impl UpdatesSite {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         let axe = load_axe();
         let (site, world) = site_with_owners();
         add_passkey(&site, 71, &world.alice);
@@ -65,7 +65,7 @@ impl UpdatesSite {
     }
 
     /// Answers the node's next ask, or fails it if `body` is null. Returns what was asked.
-    fn answer_query(&self, node: &Machine, kind: &str, body: Value) -> Value {
+    pub(super) fn answer_query(&self, node: &Machine, kind: &str, body: Value) -> Value {
         let waits = json!({"nodeId": node.id(), "purpose": "requests", "startId": START, "running": []});
         let waits: RequestsReport = serde_json::from_str(&waits.to_string()).unwrap();
         let wait =
@@ -81,7 +81,7 @@ impl UpdatesSite {
     }
 
     /// The page as it is now fits a phone, passes axe, and has run nothing of a node's.
-    fn assert_page_is_clean(&self, name: &str) {
+    pub(super) fn assert_page_is_clean(&self, name: &str) {
         take_screenshots(&self.browser, name);
         assert_eq!(findings_now(&self.browser, &self.axe), json!([]), "{name}");
         assert!(self.browser.is_true("!window.hacked && !document.querySelector('main img, main script')"));
@@ -216,11 +216,11 @@ fn container_log_is_followed_escaped_ordered_and_bounded() {
     let (browser, node) = (&updates_site.browser, &Machine::managed(&updates_site.site, 1));
     updates_site.beat(node, 1, &[]);
     browser.go(&format!("/servers/{}?days=30", node.id()));
+    browser.open_tab("services");
     let units = json!([{"name": "backup.service", "active": "failed", "sub": "failed"}, {"name": "ssh.service", "active": "active", "sub": "running"}]);
     updates_site.answer_query(node, "services", json!({"units": {"count": 2, "first": units}}));
     let web = json!({"name": "web", "image": "<img src=x>", "state": "running", "health": "healthy", "restarts": 2});
     updates_site.answer_query(node, "containers", json!({"containers": {"count": 1, "first": [web]}}));
-    browser.open_tab("services");
     browser.wait_for_text("backup.service");
     updates_site.assert_page_is_clean("services");
 

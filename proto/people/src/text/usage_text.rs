@@ -5,7 +5,8 @@ use lucia_proto::node::usage::{MORE_DISKS, UsageDetail};
 
 use crate::api::history::HistoryPoint;
 use crate::api::host_api::NodeLine;
-use crate::diagnosis::disks::{is_ignored, percent_used};
+use crate::api::labels::LabelKey;
+use crate::diagnosis::disks::{ignore_label, is_ignored, percent_used};
 
 /// The unit of a measurement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,7 +27,8 @@ impl UsageUnit {
     #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "saturates, and is only shown")]
     pub fn format_value(self, value: f64) -> String {
         match self {
-            Self::Percent => format!("{value:.0} %"),
+            // Rounds up, as df does. The margin absorbs the error of stored values.
+            Self::Percent => format!("{} %", (value - 0.001).ceil() as u64),
             Self::Load => format!("{value:.1}"),
             Self::Rate => format!("{}/s", format_bytes(value as u64)),
             Self::Celsius => format!("{value:.0} °C"),
@@ -90,6 +92,19 @@ pub fn describe_disks(node: &NodeLine, usage: &UsageDetail) -> Vec<DiskLine> {
     });
     let unmeasured = node.unmeasured_disks.iter().filter(|mount| mount.as_str() != MORE_DISKS);
     measured.chain(unmeasured.map(|mount| line(mount.as_str(), "cannot be measured", None))).collect()
+}
+
+/// Lists the key of each label that excludes a disk, with the disk's mount, or with the key if the node reports no such
+/// disk. Safe to display.
+#[must_use]
+pub fn ignored_disks<'a>(node: &'a NodeLine, usage: Option<&UsageDetail>) -> Vec<(&'a LabelKey, String)> {
+    let with_mount = |key: &'a LabelKey| {
+        let measured = usage.iter().flat_map(|usage| usage.disks.iter()).map(|disk| disk.mount.as_str());
+        let mut mounts = measured.chain(node.unmeasured_disks.iter().map(|mount| mount.as_str())).chain(["/"]);
+        let mount = mounts.find(|mount| ignore_label(mount).split('=').next() == Some(key.as_str()));
+        (key, escape(mount.unwrap_or(key.as_str())))
+    };
+    node.ignored_disks.iter().map(with_mount).collect()
 }
 
 /// Lists each interface and its traffic. Safe to display.

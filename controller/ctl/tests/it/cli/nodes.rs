@@ -183,7 +183,7 @@ fn the_list_shows_usage_and_updates_only_where_known() {
         output_text(&fake.run(&["nodes", "web-1"])).split_whitespace().collect::<Vec<_>>().join(" ")
     };
     let known = row("Online", r#""checkedAt":"2026-11-29T19:00:00Z","#);
-    assert!(known.contains(" 7 % 50 % 80 % 3 (1 security) ") && !known.contains(ID), "{known}");
+    assert!(known.contains(" 8 % 50 % 80 % 3 (1 security) ") && !known.contains(ID), "{known}");
     let unknown = row("Stale", "");
     assert!(unknown.contains(" - - - - "), "{unknown}");
 }
