@@ -15,6 +15,7 @@ const orderOf = (button) => button.closest('[data-order]').dataset.order;
 const kind = () => by('restart-form')?.elements.kind.value ?? 'exec';
 const decoded = (binary) => new TextDecoder().decode(binary);
 const shebang = () => by('script').value.match(/^#! *\S*\/(?:env +)?(sh|bash|python3) *\n/)?.[1];
+export const followShebang = () => by('script')?.addEventListener('input', () => { by('interpreter').value = shebang() ?? by('interpreter').value; });
 
 export function readScript() {
   const [{ value, dataset }, interpreter] = [by('script'), by('interpreter').value];
@@ -169,7 +170,7 @@ async function changeLabels(form) {
 
 export const ACTS = {
   start: async () => {
-    by('script')?.addEventListener('input', () => { by('interpreter').value = shebang() ?? by('interpreter').value; });
+    followShebang();
     by('saved')?.addEventListener('change', ({ target }) => target.value && loadScript(target.value).catch((error) => showNotice(error.message, true, target)));
     if (!by('choose')) return undefined;
     // The count is rewritten whenever the choice changes, also by the buttons.

@@ -1,6 +1,6 @@
 // Saved scripts: their dialog, which never overwrites a version that it has not shown.
 import { call } from './call.js';
-import { ACTS as JOBS, fetchScript, readScript, showScript } from './jobs.js';
+import { fetchScript, followShebang, readScript, showScript } from './jobs.js';
 import { by, closeDialog, invalid, openDialog, showNotice } from './notice.js';
 import { refresh } from './refresh.js';
 import { bytes, hex, sha256, utf8 } from './text.js';
@@ -55,7 +55,7 @@ export const ACTS = {
   start: (part) => {
     // Cancel discards an edit, unlike Escape.
     part.querySelector('[data-act="close-dialog"]').addEventListener('click', () => seen().name && by('script-form').reset());
-    return JOBS.start();
+    followShebang();
   },
   'script-form': save,
   'new-script': () => edit(),

@@ -287,8 +287,23 @@ fn swapped_saved_script_is_never_signed_unread() {
     with("sh", "df\n");
     site.assert_refused(&unread, 64, "script_unconfirmed");
     site.write("disk.sh", "df\n", 0o644);
-    serve(&world, &site, vec![answer("POST /api/host/scripts", view("sh", "evil\n"))]);
-    assert_exit(&site.run(&["orders", "script", "save", "disk", path_arg(&site.path("disk.sh"))]), 0, "--script disk");
+    // It tells the controller which version this computer has seen, unless it is forced.
+    for (options, seen) in
+        [(&[][..], Some("{}}")), (&[], Some(r#"{"interpreter":"sh","sha256":"#)), (&["--force"], None)]
+    {
+        let server = serve(&world, &site, vec![answer("POST /api/host/scripts", view("sh", "evil\n"))]);
+        let file = site.path("disk.sh");
+        assert_exit(
+            &site.run(&[&["orders", "script", "save", "disk", path_arg(&file)], options].concat()),
+            0,
+            "--script disk",
+        );
+        let body = server.requests().pop().unwrap().body;
+        assert!(
+            seen.map_or_else(|| !body.contains("seen"), |seen| body.contains(&format!(r#""seen":{seen}"#))),
+            "{body}"
+        );
+    }
     for (interpreter, text, status) in [("sh", "evil\n", 64), ("python3", "df\n", 64), ("sh", "df\n", 0)] {
         with(interpreter, text);
         assert_exit(&site.run(&unread), status, "");
