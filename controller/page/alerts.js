@@ -16,6 +16,5 @@ Object.assign(ACTS, {
     await call('POST', '/api/host/alerts/tests', { receiver });
     showNotice(`Requested a test for ${receiver}. Its result appears under Recent deliveries in a few seconds.`);
   },
-  unmute: ({ dataset: { id } }) => mute(id, 0),
 });
 FORMS['mute-form'] = ({ elements: { node, seconds } }) => mute(node.value, Number(seconds.value));

@@ -1,4 +1,4 @@
-// Checking and installing updates, and a server's services and containers.
+// Checking and installing updates.
 import { call } from './call.js';
 import { refresh } from './refresh.js';
 import { by, openDialog, showNotice } from './notice.js';
@@ -45,53 +45,15 @@ async function check(nodes, button) {
   const words = ({ checkUpdates }) => (checkUpdates.started ? 'Check started.' : 'Already checked within the last 10 minutes.');
   for (const [id, name] of nodes) {
     // The pause keeps a large fleet under the controller's rate limit.
-    const [text] = await Promise.all([ask(id, 'check-updates').then(words, (error) => error.message.replace(id, 'NODE')), pause(50)]);
+    const [text] = await Promise.all([ask(id, 'check-updates').then(words, (error) => error.message.replace(name, 'NODE')), pause(50)]);
     news.set(text, [...news.get(text) ?? [], name]);
     showNotice([...news].map(([what, names]) => `${names.length > 3 ? `${names.length} nodes` : names.join(', ')}: ${what}`).join(' · '), false, button);
   }
   await refresh();
 }
 
-// Each line is its log's source, then its cells.
-function table(node, heads, lines) {
-  const row = ([source, name, ...cells]) => element('tr', {},
-    element('th', { scope: 'row', className: 'long' }, element('a', { href: `/logs#${new URLSearchParams({ node, source })}`, title: 'Show its log' }, name)),
-    ...cells.map((value, at) => {
-      const cell = element('td', { className: 'long' }, value ?? '–');
-      cell.dataset.name = heads[at + 1];
-      return cell;
-    }));
-  return element('table', { className: 'rows' }, element('thead', {}, element('tr', {}, ...heads.map((head) => element('th', { scope: 'col' }, head)))), element('tbody', {}, ...lines.map(row)));
-}
-
-const isBad = (state) => /failed|restart|unhealthy/.test(state);
-const tag = (state) => element('span', { className: `tag ${isBad(state) ? 'bad' : state.includes('running') ? 'ok' : 'calm'}` }, state);
-const rest = ({ count, first }) => (count > first.length ? element('p', {}, `and ${count - first.length} more`) : '');
-
-async function units(node) {
-  const { units: all } = (await ask(node, 'services')).services;
-  const of = (list) => table(node, ['Unit', 'State', 'Restarts', 'Memory'], list.map((unit) => [unit.name, unit.name, tag(unit.sub), unit.restarts, unit.memoryBytes && `${(unit.memoryBytes / 2 ** 20).toFixed(1)} MiB`]));
-  const [bad, fine] = [true, false].map((wanted) => all.first.filter((unit) => isBad(unit.sub) === wanted));
-  return [bad.length ? of(bad) : element('p', {}, 'No failed units.'), element('details', {}, element('summary', {}, `Running services (${all.count - bad.length})`), of(fine), rest(all))];
-}
-
-async function containers(node) {
-  const { containers: all } = (await ask(node, 'containers')).containers;
-  if (!all?.count) return all ? element('p', {}, 'No containers.') : '';
-  const line = (one) => [`container:${one.name}`, one.name, tag([one.state, one.health].filter(Boolean).join(', ')), one.restarts, one.project, one.image];
-  return [table(node, ['Container', 'State', 'Restarts', 'Project', 'Image'], all.first.map(line)), rest(all)];
-}
-
-async function services(within) {
-  const section = within.closest('section');
-  const read = (list) => list(section.dataset.id).catch((error) => element('p', { className: 'empty' }, error.message));
-  by('running').replaceChildren(...[await read(units), 'engine' in section.dataset ? await read(containers) : ''].flat());
-  section.querySelector('button').textContent = 'Refresh';
-}
-
 export const ACTS = {
-  start: async (part) => {
-    if ('auto' in part.dataset) await services(part);
+  start: (part) => {
     if (!by('install-form')) return;
     part.addEventListener('change', showChosenCount);
     const given = new URLSearchParams(location.hash.slice(1));
@@ -102,7 +64,6 @@ export const ACTS = {
     choose((row) => Boolean(nodes?.includes(idOf(row)) ?? row.querySelector(':checked')));
     if (nodes) plan();
   },
-  services,
   plan,
   'choose-shown': () => choose((row) => !row.hidden),
   'choose-none': () => choose(() => false),

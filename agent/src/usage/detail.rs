@@ -29,7 +29,8 @@ pub(super) fn disk_usage(root: &Root, mount: &str) -> Option<DiskUsage> {
     let usable = stat.blocks().saturating_sub(stat.blocks_free()).saturating_add(stat.blocks_available());
     let (total_bytes, available_bytes) =
         total_and_available_bytes(usable, stat.blocks_available(), stat.fragment_size())?;
-    let inodes = stat.files().saturating_sub(stat.files_free()).saturating_mul(100).checked_div(stat.files());
+    let inodes = (stat.files() > 0)
+        .then(|| stat.files().saturating_sub(stat.files_free()).saturating_mul(100).div_ceil(stat.files()));
     let inodes_percent = inodes.and_then(|percent| percent.try_into().ok());
     Some(DiskUsage { mount: Text::from_str_lossy(mount)?, total_bytes, available_bytes, inodes_percent })
 }

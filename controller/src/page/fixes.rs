@@ -1,7 +1,7 @@
 //! What an owner can do about a finding without leaving the page.
 
-use lucia_people::diagnosis::Finding;
 use lucia_people::diagnosis::disks::ignore_label;
+use lucia_people::diagnosis::{Finding, NodeFault};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::node::usage::MORE_DISKS;
 
@@ -21,13 +21,19 @@ pub(super) enum FixButton {
 pub(super) fn fix_button(finding: &Finding, node: &NodeId) -> Option<FixButton> {
     let link = |text, target: &str| FixButton::Link(text, target.to_owned());
     Some(match finding {
-        Finding::DiskFull(_, mount, _) | Finding::InodesFull(_, mount, _) | Finding::DiskUnmeasured(_, mount) => {
-            FixButton::IgnoreDisk(ignore_label(mount.as_str()))
-        }
+        Finding::DiskFull(_, mount, _)
+        | Finding::InodesFull(_, mount, _)
+        | Finding::DiskUnmeasured(_, mount)
+        | Finding::Fault(_, NodeFault::ReadOnlyDisk(mount)) => FixButton::IgnoreDisk(ignore_label(mount.as_str())),
         Finding::MoreDisks(_) => FixButton::IgnoreDisk(ignore_label(MORE_DISKS)),
         Finding::UpdateCheckFailed(..) => FixButton::CheckUpdates,
         Finding::Revoked(..) | Finding::Blocked(_) | Finding::Left(_) => FixButton::RemoveNode,
-        Finding::FailedUnits(..) => FixButton::RestartUnits,
+        Finding::FailedUnits(..) | Finding::Fault(_, NodeFault::MoreUnits(_)) => FixButton::RestartUnits,
+        Finding::Fault(_, fault) => {
+            let service: String =
+                form_urlencoded::byte_serialize(fault.service_to_restart()?.as_str().as_bytes()).collect();
+            link("Restart…", &format!("/restart#nodes={node}&service={service}"))
+        }
         Finding::MemoryFull(_) => link("Show services", "#tab=services"),
         Finding::AgentRolledBack(..) => {
             link("Read its log", &format!("/logs#node={node}&source=lucia-node-agent.service"))

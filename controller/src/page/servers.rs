@@ -166,9 +166,10 @@ fn sort_rank(status: NodeStatus, needs_attention: bool) -> u8 {
 
 /// `12 (3 security), reboot needed`. Nothing if the node has not checked and needs no reboot.
 fn describe_updates(updates: &UpdatesLine) -> Option<String> {
-    let count = match updates.security_count {
-        0 => updates.count.to_string(),
-        security => format!("{} ({security} security)", updates.count),
+    let count = match updates.known_security_count() {
+        None => format!("{} (security unknown)", updates.count),
+        Some(0) => updates.count.to_string(),
+        Some(security) => format!("{} ({security} security)", updates.count),
     };
     match (updates.has_reliable_counts(), updates.restart_required) {
         (true, true) if updates.count > 0 => Some(format!("{count}, reboot needed")),

@@ -126,6 +126,7 @@ fn node_line() -> NodeLine {
         removal: None,
         failed_units: None,
         systemd_unreachable: false,
+        has_invalid_policy: false,
         rejected_clone_address: None,
         stalled_update: None,
         agent_update: None,

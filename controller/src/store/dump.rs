@@ -290,7 +290,7 @@ fn revoke_credentials(
     for (hash, _) in ConnectorRow::load_all(connection)? {
         let code = VerificationCode::from_digest(&hash);
         if !keep.contains(&code) {
-            connection.write(vec![ConnectorRow::KIND.delete(&hash)])?;
+            connection.write(vec![ConnectorRow::KIND.delete(hash)])?;
         }
         credentials.push(RestoredCredential { owner: None, code, kind: CredentialKind::Connector });
     }

@@ -153,7 +153,7 @@ fn agent_update() -> Value {
 fn node_line() -> Value {
     json!({
         "nodeId": ID, "hostname": "web-1", "newHostname": "web-2", "formerHostname": "web-0", "renameStep": "worker",
-        "failedUnits": 2, "systemdUnreachable": true, "rejectedCloneAddress": "192.0.2.7",
+        "failedUnits": 2, "systemdUnreachable": true, "hasInvalidPolicy": true, "rejectedCloneAddress": "192.0.2.7",
         "usageUnknown": true, "stalledUpdate": "shop", "unmeasuredDisks": ["/srv"], "ignoredDisks": ["disk.srv"],
         "agentUpdate": agent_update(), "attention": "update check failed", "removing": true,
         "removal": {"at": AT, "by": {"kind": "owner", "name": "alice"}, "sshKeys": list_of_one("laptop for alice"), "cannotReport": true},

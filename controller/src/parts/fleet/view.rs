@@ -432,6 +432,7 @@ fn build_node_line(machine: &MachineRow, state: &NodeState, is_revoked: bool, no
         removal: None,
         failed_units: extension(agent::FAILED_UNITS).and_then(|count| count.parse().ok()),
         systemd_unreachable: extension(agent::SYSTEMD_UNREACHABLE).is_some(),
+        has_invalid_policy: extension(agent::INVALID_POLICY).is_some(),
         stalled_update: extension(agent::STALLED_UPDATE).and_then(|text| text.parse().ok()),
         agent_update: heartbeat
             .and_then(|heartbeat| AgentUpdate::from_heartbeat(heartbeat))

@@ -101,6 +101,14 @@ fn failed_service_is_listed_and_restarted_from_its_finding() {
     browser.wait_for_element("#running .tag.bad");
     fleet.assert_page_is_clean("failed-service");
 
+    browser.wait_for_element(".why .restarts a[href$='service=nginx.service']");
+
+    // A newer agent names the unit itself.
+    let units = json!({"count": 1, "first": [{"name": "nginx.service", "isRestarting": true}]});
+    let faults = json!({"units": units, "readOnlyDisks": {"count": 0, "first": []}});
+    beat(site, world, &node, json!({"startId": START, "usage": {"disks": [], "network": [], "faults": faults}}));
+    browser.wait_for_text("nginx.service keeps restarting");
+    fleet.assert_page_is_clean("restarting-service");
     browser.click(".why a[href$='service=nginx.service']");
     browser.wait_for_text("1 selected");
     fleet.assert_page_is_clean("restart-from-finding");

@@ -297,6 +297,9 @@ pub struct NodeLine {
     /// Set if its agent cannot reach systemd, so that `failedUnits` is unknown.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub systemd_unreachable: bool,
+    /// Set if its policy file cannot be used, so that it refuses new orders.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_invalid_policy: bool,
     /// The address of an instance that an owner rejected as a clone, if it called in the last ten minutes.
     pub rejected_clone_address: Option<IpAddr>,
     /// What an installation of updates has been stuck in for 15 minutes, and the fix, in the node's own words.

@@ -9,11 +9,11 @@ use crate::api::labels::{LabelKey, Labels};
 const KEY_PREFIX: &str = "disk.";
 const IGNORE: &str = "ignore";
 
-/// Returns the percentage of `total` that is in use.
+/// Returns the percentage of `total` that is in use, rounded up as `df` does.
 #[must_use]
 pub fn percent_used(total: u64, available: u64) -> Option<u64> {
     let used = total.saturating_sub(available);
-    used.saturating_mul(100).checked_div(total)
+    (total > 0).then(|| used.saturating_mul(100).div_ceil(total))
 }
 
 /// `disk.srv.backup` for `/srv/backup`. A path that does not fit into a key, or could have the key of another, gets a hash.

@@ -15,6 +15,8 @@ use crate::api::host_api::NodeLine;
 /// One such problem.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NodeFault {
+    /// Its policy file cannot be used.
+    InvalidPolicy,
     /// Its agent cannot save orders.
     StateDisk(StateDiskFault),
     /// This file system refuses writes.
@@ -51,7 +53,7 @@ pub fn has_update_findings(updates: &Updates) -> bool {
 
 /// Returns the faults of a node, most urgent first.
 pub(super) fn node_faults(node: &NodeLine, faults: Option<&Faults>, updates: Option<&Updates>) -> Vec<NodeFault> {
-    let mut found = Vec::new();
+    let mut found = Vec::from_iter(node.has_invalid_policy.then_some(NodeFault::InvalidPolicy));
     if let Some(Faults { units, read_only_disks, state_disk }) = faults {
         found.extend(state_disk.map(NodeFault::StateDisk));
         let watched = read_only_disks.first.iter().filter(|mount| !is_ignored(node, mount.as_str()));
@@ -86,6 +88,7 @@ impl NodeFault {
     pub(super) fn summary(&self) -> String {
         let more = |count: &u32, what| pluralize((*count).into(), &format!("more {what}"));
         match self {
+            Self::InvalidPolicy => "policy invalid".to_owned(),
             Self::StateDisk(fault) => format!("agent's disk {fault}"),
             Self::ReadOnlyDisk(mount) => format!("disk {} read-only", escape(mount.as_str())),
             Self::MoreReadOnlyDisks(count) => more(count, "read-only disk"),
@@ -104,6 +107,7 @@ impl NodeFault {
     pub(super) fn describe(&self, node: &Hostname) -> String {
         let (summary, check) = (self.summary(), format!("Then check again: luciactl updates check {node}"));
         match self {
+            Self::InvalidPolicy => "its policy file is invalid, so it refuses new orders. SSH keys stay. To see the line, run on the node: lucia-node-agent policy show".to_owned(),
             Self::StateDisk(fault) => {
                 let fix = match fault {
                     StateDiskFault::Full => "Free some space or inodes there",

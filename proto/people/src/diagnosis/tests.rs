@@ -65,6 +65,7 @@ fn each_finding_has_a_hint_and_a_summary() {
         (format!(r#"{HEALTHY},"directory":"Failed""#), NO_SAMPLES, vec!["lucia-node-agent why"]),
         (format!(r#"{HEALTHY},"failedUnits":2"#), NO_SAMPLES, vec!["luciactl services web-1"]),
         (format!(r#"{HEALTHY},"systemdUnreachable":true"#), NO_SAMPLES, vec!["dbus"]),
+        (format!(r#"{HEALTHY},"hasInvalidPolicy":true"#), NO_SAMPLES, vec!["policy show"]),
         (format!(r#"{HEALTHY},"rejectedCloneAddress":"192.0.2.7""#), NO_SAMPLES, vec!["192.0.2.7"]),
         (format!(r#"{HEALTHY},"failedUnits":0"#), NO_SAMPLES, vec![]),
     ] {

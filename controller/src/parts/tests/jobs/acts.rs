@@ -41,7 +41,12 @@ impl JobFixture {
     }
 
     fn draft_as_alice(&self, body: &Body, node: &NodeId) -> OrderId {
-        let form = DraftForm { kind: body.kind(), nodes: vec![node.clone()], body: body.to_text().unwrap() };
+        let form = DraftForm {
+            seen_labels: None,
+            kind: body.kind(),
+            nodes: vec![node.clone()],
+            body: body.to_text().unwrap(),
+        };
         OrderId::from_head_json(
             &self.world.parts.orders.add_draft_from_form(form, &self.alice()).unwrap().draft.head_json,
         )
@@ -98,8 +103,12 @@ fn failed_script_is_found_by_owner_node_and_text() {
     let mut story = JobFixture::new();
     let (text, node) = ("set -e\ndf \u{1b}\nrm -rf /srv/Größe\n", story.node.node.hostname.to_string());
     let Body::Exec(exec) = story.script(text) else { panic!("another kind") };
-    let form =
-        ScriptForm { name: "cleanup".parse().unwrap(), interpreter: exec.interpreter, script: exec.script.clone() };
+    let form = ScriptForm {
+        seen: None,
+        name: "cleanup".parse().unwrap(),
+        interpreter: exec.interpreter,
+        script: exec.script.clone(),
+    };
     story.world.parts.scripts.save(form, ROOT).unwrap();
     let order = story.draft_as_alice(&Body::Exec(exec), story.node.id());
     story.sign(&order).unwrap();

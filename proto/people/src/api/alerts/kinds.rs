@@ -71,6 +71,7 @@ impl NodeFault {
     fn alert_kind(&self) -> (AlertKind, Option<String>) {
         let (kind, subject) = match self {
             Self::StateDisk(_) => return (AlertKind::AgentDisk, None),
+            Self::InvalidPolicy => (AlertKind::OrdersPaused, "policy"),
             Self::UnknownOldLibraries => return (AlertKind::OldLibraries, None),
             Self::ReadOnlyDisk(mount) => (AlertKind::DiskReadOnly, mount.as_str()),
             Self::MoreReadOnlyDisks(_) => (AlertKind::DiskReadOnly, MORE),
