@@ -68,7 +68,7 @@ pub fn default_text() -> String {
 fn text_or_built_in(root: &Root, existing: Option<String>) -> String {
     let text = match existing {
         Some(text) if !super::is_blank(&text) => return text,
-        Some(_) => HEAD.to_owned(),
+        Some(comments) => comments,
         None => with_exemptions(&policy_text_allowing(LEGACY_KINDS.into_iter()), &super::built_in_rules()),
     };
     let with_keys = super::accounts_with_keys(root);

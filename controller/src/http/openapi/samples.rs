@@ -462,6 +462,7 @@ fn rules() -> Value {
 
 fn usage() -> Value {
     json!({
+        "faults": {"units": list_of_one(json!({"name": "a", "isRestarting": true})), "readOnlyDisks": list_of_one("/"), "stateDisk": "full"},
         "disks": [{"mount": "/", "totalBytes": 2, "availableBytes": 1, "inodesPercent": 1}],
         "network": [{"name": "eth0", "receivedPerSecond": 1, "sentPerSecond": 1}],
     })
@@ -473,15 +474,19 @@ fn updates() -> Value {
         "packages": [{"name": "a", "current": "1", "candidate": "2", "security": true}],
         "detail": {
             "listsFrom": AT, "keptBack": list_of_one(json!({"name": "a", "why": "held"})), "servicesToRestart": list_of_one("a"),
-            "newerKernel": "6.12", "otherUpgraders": ["unattended-upgrades"],
+            "newerKernel": "6.12", "otherUpgraders": ["unattended-upgrades"], "gaps": gaps(),
         },
     })
+}
+
+fn gaps() -> Value {
+    json!({"blockedFixes": list_of_one(json!({"name": "a", "why": "held"})), "lacksSecuritySource": true, "hasUnknownOldLibraries": true})
 }
 
 fn maintenance() -> Vec<Sample> {
     let line = json!({
         "nodeId": ID, "hostname": "web-1", "state": "Online", "activity": "Idle", "checkedAt": AT, "count": 1,
-        "securityCount": 1, "keptBack": 1, "restartRequired": true, "otherUpgraders": ["a"], "message": "a",
+        "securityCount": 1, "keptBack": 1, "restartRequired": true, "otherUpgraders": ["a"], "message": "a", "gaps": gaps(),
     });
     let point = json!({
         "at": AT, "cpuPercent": 0.5, "memoryPercent": 0.5, "loadAverage": 0.5, "storagePercent": 0.5, "inodesPercent": 0.5,
@@ -512,7 +517,7 @@ fn record() -> Value {
 }
 
 fn alerts() -> Vec<Sample> {
-    let finding = json!({"name": "disk-full", "severity": "warning", "subject": "/", "summary": "full", "text": "why"});
+    let finding = json!({"name": "disk-full", "severity": "warning", "subject": "/", "summary": "full", "text": "why", "expiresAt": AT});
     let node = json!({"nodeId": ID, "hostname": "web-1", "labels": {"role": "db"}, "removed": true});
     let alerts =
         json!({"count": 1, "first": [{"id": HASH, "finding": finding, "node": node, "since": AT, "endedAt": AT}]});

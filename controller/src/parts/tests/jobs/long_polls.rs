@@ -7,7 +7,6 @@ use lucia_people::api::host_api::KeepInstanceForm;
 use lucia_people::api::jobs::QueryForm;
 use lucia_people::api::owner_api::DraftForm;
 use lucia_proto::base::bounded::Version;
-use lucia_proto::base::extensions::Extensions;
 use lucia_proto::base::limits::QUERIES_MAX;
 use lucia_proto::files::owner_queue::FreshnessFile;
 use lucia_proto::node::queries::{QueryAnswer, QueryKind, QueryRefusal};
@@ -194,7 +193,7 @@ fn frozen_node_gets_no_calls_until_resolved() {
     assert_eq!(calls(2), busy, "it has sent no heartbeat");
     let reply = story.beat_as(node, 2, &up_to_date_report(&story.fleet));
     // Its disks are still measured.
-    assert!(reply.frozen && reply.extensions == Extensions::default().with(DETAILS, "1"));
+    assert!(reply.frozen && reply.extensions.get(DETAILS) == Some("1") && reply.extensions.get(REQUESTS).is_none());
     assert_eq!(story.reply(&call), Some(RequestsReply::default()));
     assert_eq!((calls(1), calls(2), refusal_code(ask())), (busy, busy, Some(Code::AskFailed)));
     assert_eq!(story.progress(order).waiting, Some(WaitReason::Frozen));
