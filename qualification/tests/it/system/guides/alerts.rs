@@ -80,9 +80,10 @@ fn send_first_alert(fleet: &Quickstart, peers: &Peers, topic: &str) {
     sh(site, "systemctl restart lucia-connector");
     wait_until("heartbeat-url", || !ok(peers.ntfy_messages(&format!("{topic}-beats"))).is_empty());
 
-    owner(fleet).run("! luciactl exec web-1 --yes -c false");
+    owner(fleet).run("! luciactl exec web-1 --yes -c 'test -e /run/ready'");
     eventually(site, "luciactl alerts | grep order-failed");
-    owner(fleet).run("luciactl exec web-1 --yes -c true");
+    owner(fleet)
+        .run("luciactl exec web-1 --yes -c 'touch /run/ready'; luciactl exec web-1 --yes -c 'test -e /run/ready'");
     eventually(site, "! luciactl alerts | grep order-failed");
 
     lend_program(site, "curl");

@@ -88,7 +88,7 @@ fn misspelled_unit_is_an_error(fleet: &Quickstart, _: &Node) {
 fn mounts_over_proc_files_are_seen(fleet: &Quickstart, server: &Node) {
     sh(
         server,
-        r"printf 'MemTotal: 524288 kB\nMemAvailable: 10485 kB\n' >/run/meminfo; mount --bind /run/meminfo /proc/meminfo
+        r"printf 'MemTotal: 524288 kB\nMemAvailable: 10486 kB\n' >/run/meminfo; mount --bind /run/meminfo /proc/meminfo
         echo 1 >/etc/lucia-test-sample; systemctl restart lucia-node-agent",
     );
     soon(&fleet.site, "luciactl why web-1 | grep 'memory is 98'");
@@ -222,7 +222,7 @@ fn scripts_get_more_memory_and_time(fleet: &Quickstart, server: &Node) {
     assert_ends(fleet, &exec(fleet, "--timeout 7201", limits), "refused", "");
 }
 
-fn key_that_sshd_would_refuse_fails(fleet: &Quickstart, server: &Node) {
+fn key_that_sshd_would_refuse_waits(fleet: &Quickstart, server: &Node) {
     sh(server, "useradd -m -G adm deploy; lucia-node-agent join --ssh-account deploy; cp /etc/ssh/sshd_config /run");
     sh(&fleet.laptop, "ssh-keygen -q -t ed25519 -N '' -C deploy -f /srv/deploy");
     let login = "ssh -i /srv/deploy -o BatchMode=yes -o StrictHostKeyChecking=no deploy@10.73.0.13 true";
@@ -244,8 +244,8 @@ fn key_that_sshd_would_refuse_fails(fleet: &Quickstart, server: &Node) {
         // A restart also forgets the penalties for refused logins.
         sh(server, "systemctl reset-failed; systemctl restart ssh");
         let code = code.get_or_insert_with(|| order(fleet, "keys add deploy /srv/deploy.pub --name ci web-1", &[]));
-        let state = if works { "done" } else { "failed" };
-        soon(&fleet.site, &format!("luciactl orders | grep '^{code}.*  {state}  '"));
+        let state = if works { "done" } else { "waiting" };
+        soon(&fleet.site, &format!("luciactl orders | grep '^{code}.*  {state}: web-1'"));
         assert_exit(if works { 0 } else { 255 }, &fleet.laptop, login);
     }
     sh(&fleet.site, "luciactl why web-1 | grep DenyGroups");
@@ -333,7 +333,7 @@ const VIEW_CASES: &[Case] = &[
     joined_server_has_no_installation_events,
     every_full_disk_is_a_finding,
     disk_below_a_private_directory_is_listed,
-    key_that_sshd_would_refuse_fails,
+    key_that_sshd_would_refuse_waits,
     script_that_ran_is_lost_after_a_restore,
     stopped_bus_is_a_finding,
 ];
