@@ -455,7 +455,11 @@ async fn doctor_names_each_problem_and_changes_nothing() {
         assert!(failed.iter().any(|name| name == check) && problems.contains(hint), "{check}, {hint}: {problems}");
     };
     assert_found("", "backups", "lost with the site's host");
-    operator.run("mount -t tmpfs -o mode=700 share backups; worker backup now").unwrap();
+    operator.run("mount -t tmpfs -o mode=700 memory backups; worker backup now").unwrap();
+    assert_found("", "backups", "lost with the site's host");
+    // An overlay stands in for a share.
+    let share = "(cd backups; mkdir -m 700 lower upper work; mount -t overlay -o lowerdir=lower,upperdir=upper,workdir=work share $PWD)";
+    operator.run(&format!("{share}; worker backup now")).unwrap();
     eventually(&operator, "worker doctor --root-key worker/ca/root.key");
     assert_found("--root-key worker/worker.key", "root key", "not this fleet's");
     for (fault, check, hint, repair) in [

@@ -77,7 +77,7 @@ fn check_journal_logs(fleet: &Quickstart, server: &Node) {
     assert_shows(fleet, "services web-1 nosuch", &["no unit named"]);
     assert_eq!(sh(server, "journalctl | grep lucia-journal- || true"), "", "reading a log writes none");
     eventually(&fleet.site, "luciactl nodes show web-1 --json | grep eth0");
-    eventually(&fleet.site, "luciactl nodes | grep 'failed service'");
+    eventually(&fleet.site, "luciactl why web-1 | grep odd.service");
     let reads = sh(server, "journalctl -u lucia-node-agent -o cat --grep 'reads the log of'");
     assert!(reads.contains(".service"), "{reads}");
 }
