@@ -1,6 +1,6 @@
 //! The audit log folded into acts, in memory. The first search builds it, and each later one adds the new entries.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use lucia_people::api::acts::{Act, ActOnNode};
@@ -34,7 +34,7 @@ pub(in crate::parts) struct ActIndex {
     pub(in crate::parts) script_names: BTreeMap<Digest, ScriptName>,
     places: BTreeMap<OrderId, usize>,
     /// Most acts differ only in their time and nodes, so they share the rest. The key is its JSON.
-    shared: HashMap<String, Arc<Act>>,
+    shared: BTreeMap<String, Arc<Act>>,
     node_ids: BTreeSet<Arc<NodeId>>,
 }
 
@@ -90,7 +90,7 @@ fn describe(entry: &AuditEntry) -> Act {
     }
 }
 
-fn share(shared: &mut HashMap<String, Arc<Act>>, act: Act) -> Arc<Act> {
+fn share(shared: &mut BTreeMap<String, Arc<Act>>, act: Act) -> Arc<Act> {
     Arc::clone(shared.entry(serde_json::to_string(&act).unwrap_or_default()).or_insert_with(|| Arc::new(act)))
 }
 

@@ -135,7 +135,7 @@ impl NodeFault {
                     .map(|_| format!(" Once the cause is fixed, run `luciactl restart {node} --service {name}`."));
                 let clear = if unit.is_restarting { "stop" } else { "reset-failed" };
                 format!(
-                    "{summary}. See why with `luciactl logs {node} {source}`.{} If it no longer matters, run on the node: \
+                    "its unit {summary}. See why with `luciactl logs {node} {source}`.{} If it no longer matters, run on the node: \
                      systemctl {clear} {name}",
                     restart.unwrap_or_default()
                 )
