@@ -18,8 +18,8 @@ pub(crate) type NodeNames = BTreeMap<NodeId, Hostname>;
 pub(crate) const PAGE_LINES: usize = 50;
 /// The form's fields, by their names in the query.
 const FIELDS: [&str; 6] = ["q", "by", "node", "state", "since", "until"];
-/// Bytes of one field: 100 characters, which is the form's limit.
-const VALUE_MAX: usize = 400;
+/// Characters of one field, as in the form and the API's description.
+const VALUE_MAX: usize = 100;
 const DAY_LENGTH: usize = "2026-11-30".len();
 
 /// One of the two lists.
@@ -52,7 +52,7 @@ impl ListFilter {
         let mut fields = BTreeMap::new();
         for (name, value) in form_urlencoded::parse(query.unwrap_or_default().as_bytes()) {
             let name = FIELDS.into_iter().chain([kind.cursor]).find(|known| *known == name)?;
-            if value.len() > VALUE_MAX || fields.insert(name, value.trim().to_owned()).is_some() {
+            if value.chars().count() > VALUE_MAX || fields.insert(name, value.trim().to_owned()).is_some() {
                 return None;
             }
         }

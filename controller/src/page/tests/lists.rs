@@ -103,7 +103,7 @@ fn filter_reads_days_in_any_zone_and_refuses_nonsense() {
         (at("2026-11-29T18:30:00Z"), at("2026-11-30T01:02:03Z"))
     );
     assert_eq!(times("since=2026-11-29-23:00").0, at("2026-11-29T23:00:00Z"));
-    let long = format!("q={}", "x".repeat(401));
+    let long = format!("q={}", "x".repeat(101));
     for query in [
         "",
         "x=1",
