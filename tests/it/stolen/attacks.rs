@@ -102,11 +102,11 @@ impl Attack {
             Self::WholeSet => only(kind == OrderKind::SshKey, OrderCode::NotPossible),
             // State orders last until a later one, and do not expire.
             Self::Expired => only(!is_state, OrderCode::Expired),
-            Self::OfTomorrow if is_state => refused(OrderCode::NoFreshness),
+            Self::OfTomorrow if is_state => only(needs_worker_time(kind), OrderCode::NoFreshness),
             Self::OfTomorrow => refused(OrderCode::NotYet),
             // The worker has its own clock and roster, and accepts neither from outside.
             Self::NoTime | Self::TimeOfAnotherQuestion | Self::TimeOfAnotherNode | Self::TimeOfNoWorker => {
-                only(at_node, OrderCode::NoFreshness)
+                only(at_node && needs_worker_time(kind), OrderCode::NoFreshness)
             }
             Self::OldRoster | Self::RosterOfSameVersion | Self::RosterOfNoWorker => {
                 only(at_node, OrderCode::OwnerUnknown)
@@ -114,6 +114,11 @@ impl Attack {
             Self::OnThePage | Self::HashAsSignIn => refused(OrderCode::PageNotAllowed),
         }
     }
+}
+
+/// A revocation takes effect without it, so that a controller cannot hold one up by hiding the worker.
+pub(super) fn needs_worker_time(kind: OrderKind) -> bool {
+    OrderKind::with_rules().any(|ruled| ruled == kind)
 }
 
 /// The target of orders of one kind, and what was ordered before.

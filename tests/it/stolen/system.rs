@@ -27,7 +27,9 @@ use lucia_tests::jail::Jail;
 use lucia_tests::programs::Running;
 use serde_json::{Value, json};
 
-use super::attacks::{ACCOUNT, Attack, AttackTarget, Expected, SSH_KEY, body, executed_kinds, order_head, signed};
+use super::attacks::{
+    ACCOUNT, Attack, AttackTarget, Expected, SSH_KEY, body, executed_kinds, needs_worker_time, order_head, signed,
+};
 use super::{Access, COPIED, StolenFleet, alice, assert_unchanged, mallory};
 
 /// A key installed before owners managed the keys.
@@ -292,9 +294,7 @@ fn attack_with_orders(access: Access) {
     story.remove_carol();
     let new = story.roster();
     let before = machine.files();
-    // A kind that only revokes needs no worker time, and causes no more than withholding an order does.
-    let kinds = || executed_kinds(Actor::Node).filter(|kind| OrderKind::with_rules().any(|ruled| ruled == *kind));
-    for (serial, kind) in (20..).zip(kinds()) {
+    for (serial, kind) in (20..).zip(executed_kinds(Actor::Node).filter(|kind| needs_worker_time(*kind))) {
         let aim = machine.aim(kind, if kind.is_state() { &key_order } else { &keep }, serial);
         let order = aim.order(Attack::RemovedOwner);
         let status = machine.beat(machine.honest_relay(Some(&order), None));
@@ -307,7 +307,7 @@ fn attack_with_orders(access: Access) {
 
     let before = machine.files();
     let mut rows = 0;
-    for (serial, kind) in (30..).zip(kinds()) {
+    for (serial, kind) in (30..).zip(executed_kinds(Actor::Node)) {
         let aim = machine.aim(kind, if kind.is_state() { &key_order } else { &keep }, serial);
         for act in Attack::ALL {
             let Some(want) = act.expected_outcome(Actor::Node, kind) else { continue };

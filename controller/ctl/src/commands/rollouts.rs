@@ -75,12 +75,14 @@ pub(super) async fn cancel_rollout(session: &Session, args: CancelArgs) -> Resul
 }
 
 /// An order without waves counts as a rollout of one.
+async fn fetch_single_wave(client: &Client, code: &VerificationCode) -> Result<RolloutView, Failure> {
+    let waves = vec![client.fetch_order_progress(code, None).await?];
+    Ok(RolloutView { code: code.clone(), rules: WaveOptions::default().rules(), waves })
+}
+
 async fn fetch_as_rollout(client: &Client, code: &VerificationCode) -> Result<RolloutView, Failure> {
     match client.call(PeopleCall::Rollout, code).await {
-        Err(error) if error.refusal_code() == Some(Code::DraftNotFound) => {
-            let waves = vec![client.fetch_order_progress(code, None).await?];
-            Ok(RolloutView { code: code.clone(), rules: WaveOptions::default().rules(), waves })
-        }
+        Err(error) if error.refusal_code() == Some(Code::DraftNotFound) => fetch_single_wave(client, code).await,
         view => Ok(view?),
     }
 }
@@ -158,8 +160,7 @@ async fn submit_retry(session: &Session, args: &RetryArgs) -> Result<Draft, Fail
     let (rollout, orders) = if let Some(found) = rollout::fetch_waves(client, me, &code, &view.draft, |_| true).await? {
         found
     } else {
-        let waves = vec![client.fetch_order_progress(&code, None).await?];
-        (RolloutView { code: code.clone(), rules: WaveOptions::default().rules(), waves }, vec![view.clone()])
+        (fetch_single_wave(client, &code).await?, vec![view.clone()])
     };
     let RolloutRetry { nodes, first, then } =
         rollout.retry_plan().ok_or_else(|| RetryError::NothingLeft(code.clone()))?;
