@@ -11,6 +11,8 @@ let blocks = [];
 let dropped = false;
 // Rises with each new request, which ends the loop of the one before.
 let reading = 0;
+// What the server was asked to search for.
+let searched;
 
 const total = (of) => blocks.reduce((sum, block) => sum + of(block), 0);
 const setText = (id, text) => { if (by(id).textContent !== text) by(id).textContent = text; };
@@ -28,7 +30,7 @@ function draw(changed) {
     block.box.hidden = found.length === 0;
   }
   const count = total((block) => block.lines.length);
-  setText('count', `${wanted ? `${total((block) => block.found)} of ` : ''}${count} line${count === 1 ? '' : 's'}${dropped ? ', older ones dropped' : ''}`);
+  setText('count', `${wanted ? `${total((block) => block.found)} of ` : ''}${count} line${count === 1 ? '' : 's'}${dropped ? ', older ones dropped' : ''}${wanted && by('search').value.trim() !== searched ? '. Enter searches the whole log.' : ''}`);
 }
 
 function add(lines) {
@@ -61,6 +63,7 @@ function request() {
     priority: by('priority').value || undefined,
     since: typed('since') ?? instant(Date.now() - 1000 * parseInt(by('range').value, 10)),
     until: typed('until'),
+    grep: by('search').value.trim() || undefined,
   };
 }
 
@@ -127,7 +130,10 @@ function describeLimit({ lines, more }, body) {
 async function read() {
   const [mine, node, body] = [++reading, by('node').value, request()];
   history.replaceState(null, '', `#${new URLSearchParams({ node, source: body.source })}`);
-  by('output').hidden = by('no-log').hidden = true;
+  // A search keeps its field in view.
+  by('no-log').hidden = true;
+  by('output').hidden ||= !body.grep && !searched;
+  searched = body.grep;
   const { logs, error } = await ask(node, 'logs', body).catch((failure) => ({ error: failure }));
   if (mine !== reading) return;
   loadSources(node);
@@ -150,7 +156,9 @@ function update() {
 
 export const ACTS = {
   start: () => {
-    by('search').addEventListener('input', () => draw(blocks));
+    // Typing filters the lines at hand, and Enter has the server search the whole log.
+    by('search').addEventListener('input', () => (searched && !by('search').value ? update() : draw(blocks)));
+    by('search').addEventListener('keydown', ({ key, isComposing }) => key === 'Enter' && !isComposing && update());
     by('logs-form').addEventListener('change', update);
     const params = new URLSearchParams(location.hash.slice(1));
     by('node').value = params.get('node') ?? '';

@@ -90,8 +90,9 @@ export const ACTS = {
       if (isWaiting(current)) throw error;
       return current;
     });
-    const isOpen = ({ stage }) => ['running', 'queued', 'waiting'].includes(stage);
-    const running = rollout.waves.filter(({ wave, nodes }) => wave.state === 'started' && nodes.some(isOpen));
+    // After a restore, the controller cannot know whether a node has the script.
+    const isOpen = ({ stage, refused }) => refused === 'before_memory' || ['running', 'queued', 'waiting'].includes(stage);
+    const running = rollout.waves.filter(({ nodes }) => nodes.some(isOpen));
     await refresh();
     showNotice(running.length ? 'No further wave will start. Sign the stop to end the scripts that run.' : 'No further wave will start, and no script is running.');
     for (const { order, nodes } of running) {

@@ -173,8 +173,10 @@ impl AptSurvey {
 
     /// Returns the packages whose security update this order would not install.
     pub fn blocked_fixes(&self, order: &InstallUpdates, plan: &UpgradePlan) -> Counted<KeptBack, 4> {
-        let is_blocked =
-            |name: &&String| self.hidden_fixes.contains(*name) || !plan.simulation.installs.contains_key(*name);
+        let is_blocked = |name: &&String| {
+            self.hidden_fixes.contains(*name)
+                || !(plan.simulation.installs.contains_key(*name) || self.phased.contains(*name))
+        };
         self.fixes
             .iter()
             .filter(is_blocked)

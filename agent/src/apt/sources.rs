@@ -66,7 +66,9 @@ impl OsRelease {
         let suites = parse_suites(policy).filter(|suite| suite.field("o").eq_ignore_ascii_case(&self.id));
         let (own, foreign): (Vec<_>, Vec<_>) =
             suites.partition(|suite| suite.field("n").split('-').next() == Some(&self.codename));
-        let usual_priority = own.iter().map(|suite| suite.priority).max().unwrap_or(0);
+        // A high pin of a suite such as the security updates protects only that suite's few packages.
+        let main = own.iter().filter(|suite| suite.field("n") == self.codename);
+        let usual_priority = main.map(|suite| suite.priority).max().unwrap_or(0);
         let offers_upgrade = |suite: &&AptSuite<'_>| {
             simulation.upgrades().any(|(_, new)| {
                 new.origins.contains(&suite.origin()) && own.iter().all(|own| !new.origins.contains(&own.origin()))
@@ -111,6 +113,7 @@ mod tests {
         ] {
             let policy = [
                 (500, "v=12.15,o=Debian,a=oldstable,n=bookworm,l=Debian"),
+                (990, "v=12,o=Debian,a=oldstable-security,n=bookworm-security,l=Debian-Security"),
                 (500, "o=Docker,a=trixie,l=Docker CE"),
                 (priority, "v=13.1,o=Debian,a=stable,n=trixie,l=Debian"),
                 (priority, "v=13,o=Debian,a=stable-security,n=trixie-security,l=Debian-Security"),

@@ -75,7 +75,9 @@ async fn watch_start(unit: &str) -> Option<String> {
         let has_restarted = (run.restarts > first_restarts).then(|| "exited, and systemd has restarted it".to_owned());
         let problem = describe_end(&run.phase).or(has_restarted);
         if problem.is_some() || Instant::now() >= deadline {
-            return problem;
+            // It had started, so it is on its way down. That can take as long as its stop commands do.
+            let is_stopping = run.phase == RunPhase::Transitioning;
+            return problem.or_else(|| is_stopping.then(|| "is stopping: it did not keep running".to_owned()));
         }
         sleep(WATCH_GAP).await;
     }

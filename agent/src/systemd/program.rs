@@ -135,8 +135,13 @@ pub enum JournalRange {
 fn search_pattern(text: &SearchText) -> String {
     let any_case = |letter: char| {
         let upper = letter.to_uppercase().to_string();
-        let cases =
-            BTreeSet::from([letter.to_string(), letter.to_lowercase().to_string(), upper.to_lowercase(), upper]);
+        let cases = BTreeSet::from([
+            letter.to_string(),
+            letter.to_lowercase().to_string(),
+            upper.to_lowercase(),
+            upper.replace('Σ', "ς"),
+            upper,
+        ]);
         let spell = |case: &String| case.bytes().map(|byte| format!("\\x{byte:02x}")).collect::<String>();
         format!("(?:{})", cases.iter().map(spell).collect::<Vec<_>>().join("|"))
     };

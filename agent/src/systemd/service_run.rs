@@ -44,6 +44,7 @@ impl ServiceRun {
             "timeout" | "watchdog" => "hung".to_owned(),
             "oom-kill" => "ran out of memory".to_owned(),
             _ if has_exited => format!("exited with code {status}"),
+            _ if status == 0 => "could not be started".to_owned(),
             _ => format!("was killed by signal {status}"),
         };
         let phase = match (text("ActiveState")?, text("SubState")?) {

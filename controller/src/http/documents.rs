@@ -129,16 +129,10 @@ impl PageRequest {
             parts.people.verified_roster(),
         );
         let roster = roster.as_deref().map(VerifiedRoster::roster);
-        let saved = parts.scripts.all().scripts;
-        let with_name = |(id, text): (_, String)| {
-            let sha256 = lucia_proto::base::digest::Digest::of(text.as_bytes());
-            let name = saved.iter().find(|script| script.sha256 == sha256).map(|script| script.name.to_string());
-            (id, [name.unwrap_or_default(), text])
-        };
         let is_searched = list_filter.criteria.words.is_some() || self.page == Page::OrdersExport;
-        let texts = (is_searched && self.may_read_scripts()).then(|| parts.orders.script_texts());
+        let scripts = (is_searched && self.may_read_scripts()).then(|| parts.script_names_and_texts()).transpose()?;
         render(&OrderSearch {
-            scripts: &texts.into_iter().flatten().map(with_name).collect(),
+            scripts: &scripts.unwrap_or_default(),
             wanted: &list_filter,
             orders: &orders,
             names: &names,

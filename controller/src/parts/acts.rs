@@ -52,7 +52,8 @@ pub(super) fn search(
     for indexed in older.rev().filter(|act| act.last_sequence > range.changed_after && wanted.matches_time(act.at)) {
         let mut act = indexed.to_act();
         let mut sha256 = indexed.order.as_ref().and_then(|order| order.script_sha256).filter(|_| with_scripts);
-        let saved_name = |sha256: Option<Digest>| index.script_names.get(&sha256?).cloned();
+        let order_id = act.order_id;
+        let saved_name = |sha256: Option<Digest>| index.script_name(&order_id?, &sha256?);
         add_names(&mut act, sha256.and_then(|sha256| scripts.get(&sha256)));
         act.script_name = saved_name(sha256);
         // Most orders have ended everywhere, so they need not be read to be left out.

@@ -288,6 +288,18 @@ impl Parts {
         })
     }
 
+    /// Returns the saved name and the text of each listed order's script, as its act has them.
+    pub(crate) fn script_names_and_texts(
+        &self,
+    ) -> Result<std::collections::BTreeMap<lucia_proto::orders::OrderId, [String; 2]>, Refusal> {
+        let (texts, index) = (self.orders.script_texts(), self.audit.current_index()?);
+        let with_name = |(id, text): (_, String)| {
+            let name = index.script_name(&id, &lucia_proto::base::digest::Digest::of(text.as_bytes()));
+            (id, [name.map(|name| name.to_string()).unwrap_or_default(), text])
+        };
+        Ok(texts.into_iter().map(with_name).collect())
+    }
+
     /// Returns the acts that match, newest first. Only `with_scripts` are their scripts searched and shown.
     pub(crate) fn search_acts(
         &self,

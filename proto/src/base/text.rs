@@ -124,6 +124,12 @@ pub fn escape_bytes(bytes: &[u8]) -> String {
     text
 }
 
+/// Like [`escape_bytes`], for text that must stay on one line. Text that it has escaped does not change again.
+#[must_use]
+pub fn escape_log_line(text: &str) -> String {
+    escape_bytes(text.as_bytes()).replace('\n', "\\u{a}")
+}
+
 /// Formats a count with a noun whose plural ends in s: `1 heartbeat`, `2 heartbeats`.
 #[must_use]
 pub fn pluralize(count: u64, noun: &str) -> String {

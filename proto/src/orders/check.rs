@@ -118,6 +118,8 @@ impl SignedOrder {
     fn required_rule(&self, head: &OrderHead, policy: &OrderPolicy, roster: &VerifiedRoster) -> Rule {
         match (!head.kind.is_state()).then(|| self.verified_body(head)) {
             Some(Ok(body)) => body.rule_under(policy).max(body.rule_under(roster.policy())),
+            // Its body is damaged, which the later checks say.
+            None if OrderKind::with_rules().all(|kind| kind != head.kind) => Rule::Allow,
             Some(Err(_)) | None => policy.stricter_rule(roster.policy(), head.kind),
         }
     }

@@ -56,7 +56,7 @@ pub(super) struct ActOptions {
 
 pub(super) async fn show_acts(session: &Session, options: &ActOptions) -> Result<(), Failure> {
     let node = match &options.node {
-        Some(text) => Some(resolve_node_id(&session.client, text).await?.to_string()),
+        Some(text) => Some(resolve_node_id(&session.client, &text.to_lowercase()).await?.to_string()),
         None => None,
     };
     let since = options.since.map(|since| since.to_string());

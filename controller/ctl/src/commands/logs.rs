@@ -218,7 +218,7 @@ fn print_lines(page: &LogView, json: bool) -> Result<(), Failure> {
     }
     for LogLine { at, text } in page.lines.iter() {
         // An honest controller has escaped it already.
-        let text = text.split('\t').map(escape).collect::<Vec<_>>().join("\t");
+        let text = lucia_proto::base::text::escape_log_line(text);
         out += &if json { to_json(&LogLine { at: *at, text })? } else { format!("{at} {text}") };
         out.push('\n');
     }

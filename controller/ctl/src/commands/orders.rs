@@ -444,7 +444,7 @@ fn format_orders(view: &DraftsView, names: &OrderListNames, out: Output) -> Stri
     }
     let mut text = order_table(view, names, out);
     if view.drafts.iter().any(|draft| draft.handed_out) {
-        text.push_str("\nA delivered order cannot be recalled: its recipients may still carry it out.\n");
+        text.push_str("\nAn order that has been sent cannot be recalled: its recipients may still carry it out.\n");
     }
     if view.drafts.iter().any(|draft| draft.kind.is_job() || draft.state == DraftState::Failed) {
         text.push_str("\nTo see how an order ended on each node: luciactl orders result CODE\n");
@@ -492,7 +492,6 @@ fn order_row(view: &DraftsView, names: &OrderListNames, draft: &DraftLine) -> Pr
         DraftState::Failed | DraftState::Lost | DraftState::Refused => Tone::Bad,
         DraftState::Drafted | DraftState::NobodyLeft | DraftState::Stopped | DraftState::Expired => Tone::Attention,
     };
-    let state = if draft.state == DraftState::Signed && draft.handed_out { "delivered" } else { draft.state.label() };
     // For a signer who has left the roster, an id prefix is enough in a list. The order itself has the full id.
     let short = |id: &OwnerId| names.owners.get(id).map_or_else(|| format!("{:.8}", id.as_str()), ToString::to_string);
     let signers: Vec<String> = draft.signers.iter().map(short).collect();
@@ -503,7 +502,7 @@ fn order_row(view: &DraftsView, names: &OrderListNames, draft: &DraftLine) -> Pr
             None => draft.kind.as_str().to_owned(),
         }),
         plain_cell(draft.about.as_ref().map_or_else(|| "-".to_owned(), |about| about.as_str().to_owned())),
-        (state.to_owned(), tone),
+        (draft.state.label().to_owned(), tone),
         plain_cell(format_duration(view.server_time.since(draft.at))),
         plain_cell(if signers.is_empty() { "-".to_owned() } else { signers.join(" ") }),
         plain_cell(draft.describe_stages(|node| names.nodes.display_name(node)).unwrap_or_else(|| "-".to_owned())),

@@ -30,8 +30,8 @@ pub(in crate::parts) struct ActIndex {
     pub(in crate::parts) acts: Vec<IndexedAct>,
     /// The number of the last entry that it has.
     pub(in crate::parts) last_sequence: u64,
-    /// The name under which each script was last saved.
-    pub(in crate::parts) script_names: BTreeMap<Digest, ScriptName>,
+    /// The names under which each script was saved, each with the number of that entry.
+    script_names: BTreeMap<Digest, Vec<(u64, ScriptName)>>,
     places: BTreeMap<OrderId, usize>,
     /// Most acts differ only in their time and nodes, so they share the rest. The key is its JSON.
     shared: BTreeMap<String, Arc<Act>>,
@@ -101,11 +101,17 @@ fn reported_stage(entry: &AuditEntry) -> NodeStage {
 }
 
 impl ActIndex {
+    /// Returns the name that a script had when it was ordered, or else the first that it got.
+    pub(in crate::parts) fn script_name(&self, order: &OrderId, sha256: &Digest) -> Option<ScriptName> {
+        let (names, ordered) = (self.script_names.get(sha256)?, self.acts.get(*self.places.get(order)?)?.sequence);
+        names.iter().rfind(|(saved, _)| *saved < ordered).or_else(|| names.first()).map(|(_, name)| name.clone())
+    }
+
     pub(super) fn add(&mut self, entry: &AuditEntry) {
         self.last_sequence = entry.sequence;
         let succeeded = |action| entry.action == action && entry.refused.is_none();
         if let Some(script) = entry.script.as_ref().filter(|_| succeeded(AuditAction::ScriptSaved)) {
-            self.script_names.insert(script.sha256, script.name.clone());
+            self.script_names.entry(script.sha256).or_default().push((entry.sequence, script.name.clone()));
         }
         let discarded = entry.order_id.filter(|_| succeeded(AuditAction::DraftDropped));
         if let Some(order) = discarded.and_then(|id| self.acts.get_mut(*self.places.get(&id)?)?.order.as_mut()) {

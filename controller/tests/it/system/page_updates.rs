@@ -254,6 +254,12 @@ fn container_log_is_followed_escaped_ordered_and_bounded() {
     browser.wait_for_text("Line 2-4999.");
     browser.type_in("#search", "-4999.");
     browser.wait_for_text("2 of 9906 lines");
+    browser.click("#follow");
+    browser.type_in("#search", "\u{e007}");
+    // A request of the follower may still be under way.
+    let search = (0..2).map(|_| log(b"63 old-4999.\n", "e", false)).find(|body| body["position"].is_null());
+    assert_eq!(search.unwrap()["grep"], "-4999.");
+    browser.wait_for_text("1 of 1 line");
 }
 
 #[test]

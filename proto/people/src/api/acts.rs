@@ -79,7 +79,7 @@ pub struct Act {
     pub nodes: Vec<ActOnNode>,
     /// The script that it runs, for those who may read scripts, while the order is stored. Control characters are escaped.
     pub script: Option<String>,
-    /// The name under which that script was last saved.
+    /// The name under which that script was saved.
     pub script_name: Option<ScriptName>,
 }
 

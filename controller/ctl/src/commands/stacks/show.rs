@@ -247,7 +247,7 @@ pub(super) async fn show_stack_logs(session: &Session, args: &StackLogsArgs) -> 
             match page {
                 Ok(page) => {
                     lines.extend(page.lines.iter().map(|LogLine { at, text }| {
-                        let text = text.split('\t').map(escape).collect::<Vec<_>>().join("\t");
+                        let text = lucia_proto::base::text::escape_log_line(text);
                         StackLogLine { node, service, at: *at, text }
                     }));
                     (query.position, query.lines) =

@@ -78,7 +78,7 @@ impl JobFixture {
             let wanted =
                 &ListFilter::parse(&ORDER_LIST, Some(query.as_str()).filter(|query| !query.is_empty())).unwrap();
             let (roster, headlines, scripts) =
-                (roster.as_ref().map(|it| it.roster()), &BTreeMap::new(), &BTreeMap::new());
+                (roster.as_ref().map(|it| it.roster()), &BTreeMap::new(), &parts.script_names_and_texts().unwrap());
             let chunk = OrderSearch { wanted, orders: &orders, names: &names, roster, headlines, scripts }
                 .to_csv_chunk()
                 .unwrap();
@@ -109,10 +109,11 @@ fn failed_script_is_found_by_owner_node_and_text() {
         interpreter: exec.interpreter,
         script: exec.script.clone(),
     };
-    story.world.parts.scripts.save(form, ROOT).unwrap();
+    story.world.parts.scripts.save(form.clone(), ROOT).unwrap();
     let order = story.draft_as_alice(&Body::Exec(exec), story.node.id());
     story.sign(&order).unwrap();
     story.report_end(order, 3, "");
+    story.world.parts.scripts.save(ScriptForm { name: "later-name".parse().unwrap(), ..form }, ROOT).unwrap();
     for query in [
         format!("by=Alice&node={node}"),
         format!("node={node}&q=exec"),
@@ -161,6 +162,24 @@ fn retry_leaves_out_nodes_that_a_later_order_covers() {
     let progress = story.world.parts.jobs.order_progress(&first.verification_code()).unwrap();
     let link = progress.nodes[0].retry.clone().unwrap();
     assert_eq!((link.code, link.stage), (retry[0].verification_code(), NodeStage::Done));
+}
+
+#[test]
+fn security_updates_resolve_no_failure_of_all_updates() {
+    use lucia_proto::orders::UpdateScope::{All, Security};
+    let mut story = JobFixture::new();
+    for (scope, exit_code, failures) in
+        [(All, 1, 1), (Security, 0, 1), (Security, 1, 1), (All, 0, 0), (Security, 1, 1), (Security, 0, 0)]
+    {
+        let body = Body::InstallUpdates(lucia_proto::orders::InstallUpdates { scope, held_too: false });
+        let order = story.draft_as_alice(&body, story.node.id());
+        story.sign(&order).unwrap();
+        story.report_end(order, exit_code, "");
+        story.advance_and_tick(1);
+        let drafts = story.world.parts.orders.list_drafts(None).unwrap().drafts;
+        let failed = lucia_people::api::alerts::findings::failed_jobs_by_node(&drafts, story.world.now());
+        assert_eq!(failed.values().flatten().count(), failures, "{scope} {exit_code}");
+    }
 }
 
 #[test]
@@ -246,7 +265,12 @@ fn every_view_and_filter_agrees_on_random_histories() {
         for (query, expected) in filters {
             let ((acts, acts_csv), orders_csv) = (story.find_acts(&query, true), story.export_orders(&query));
             let found = Vec::from_iter(acts.iter().filter(is_order).filter_map(|act| act.order_id));
-            assert_eq!((found.len(), BTreeSet::from_iter(found)), (expected.len(), expected), "{query}");
+            assert_eq!((found.len(), BTreeSet::from_iter(found)), (expected.len(), expected.clone()), "{query}");
+            // The list of orders filters a rollout as a whole, by the state that its line shows.
+            let is_whole =
+                |id: &&OrderId| !query.contains("state=") || lines[*id].wave.as_ref().is_none_or(|wave| wave.of == 1);
+            let exported = lines.keys().filter(|id| orders_csv.contains(&format!("\n\"{}\"", lines[*id].code)));
+            assert!(exported.filter(is_whole).eq(expected.iter().filter(is_whole)), "{query}: {orders_csv}");
             for act in acts.iter().filter(is_order) {
                 let line = lines[&act.order_id.unwrap()];
                 assert_eq!(act.state, Some(line.state), "{query}");
@@ -258,7 +282,9 @@ fn every_view_and_filter_agrees_on_random_histories() {
                 let line = lines.values().find(|line| row.starts_with(&format!("\"{}\"", line.code))).unwrap();
                 assert!(row.contains(&format!(",\"{}\",", line.state.label())), "{query}: {row}");
             }
-            assert!(!["\"=", "\"+", "\"-", "\"@"].iter().any(|start| acts_csv.contains(start)), "{acts_csv}");
+            for csv in [acts_csv, orders_csv] {
+                assert!(!["\"=", "\"+", "\"-", "\"@"].iter().any(|start| csv.contains(start)), "{csv}");
+            }
         }
     }
     assert!(states_seen.len() >= 3, "{states_seen:?}");

@@ -166,7 +166,9 @@ pub fn undetermined_kinds(
 fn job_subject(order: &DraftLine) -> String {
     match &order.about {
         // The other kinds work on the node as a whole, whatever their options.
-        Some(about) if matches!(order.kind, OrderKind::Exec | OrderKind::RestartService) => {
+        Some(about)
+            if matches!(order.kind, OrderKind::Exec | OrderKind::RestartService | OrderKind::DeleteStackData) =>
+        {
             format!("{} {}", order.kind.as_str(), escape(about.as_str()))
         }
         _ => order.kind.as_str().to_owned(),
@@ -182,9 +184,15 @@ pub fn failed_jobs_by_node(drafts: &[DraftLine], now: UnixTime) -> BTreeMap<&Nod
         for one in &draft.stages {
             let has_failed =
                 matches!(one.stage, NodeStage::Failed | NodeStage::Killed | NodeStage::TimedOut | NodeStage::Lost);
-            let is_latest =
-                (has_failed || one.stage == NodeStage::Done) && seen.insert((&one.node_id, job_subject(draft)));
+            // Installing only the security updates says nothing about the others.
+            let is_narrow = draft.kind == OrderKind::InstallUpdates
+                && draft.about.as_ref().is_some_and(|about| about.as_str().starts_with("security"));
+            let key = |is_narrow| (&one.node_id, job_subject(draft), is_narrow);
+            let is_latest = (has_failed || one.stage == NodeStage::Done)
+                && !seen.contains(&key(false))
+                && seen.insert(key(is_narrow));
             if is_latest && has_failed {
+                seen.insert(key(false));
                 failed.entry(&one.node_id).or_default().push((draft, one.stage));
             }
         }

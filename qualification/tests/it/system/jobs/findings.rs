@@ -22,12 +22,14 @@ fn services_that_do_not_stay_up(fleet: &Quickstart, server: &Node) {
         r#"unit() { printf '[Service]\nExecStart=/bin/sh -c "%s"\n%b\n[Install]\nWantedBy=multi-user.target\n' "$2" "$3" >/etc/systemd/system/$1.service; }
         unit quits 'echo no config; sleep 1; exit 3'; unit ends true; unit once true Type=oneshot
         unit loops 'echo no database; exit 4' 'Restart=always\nRestartSec=2.5'
-        systemctl enable quits ends once loops"#,
+        unit lingers 'sleep 1; exit 1' 'ExecStopPost=sleep 20'
+        systemctl enable quits ends once loops lingers"#,
     );
     for (service, end, parts) in [
         ("quits", "done 1", ["no config", "has failed: it exited with code 3"]),
         ("loops", "done 1", ["no database", "is restarting it"]),
         ("ends", "done 1", ["", "is inactive"]),
+        ("lingers", "done 1", ["", "is stopping"]),
         ("once", "done 0", ["", ""]),
     ] {
         let code = order(fleet, "restart --node web-1", &["--service", service]);
@@ -35,7 +37,7 @@ fn services_that_do_not_stay_up(fleet: &Quickstart, server: &Node) {
     }
     assert_finds(fleet, "quits.service failed");
     assert_finds(fleet, "loops.service keeps restarting");
-    sh(server, "systemctl stop loops; systemctl reset-failed");
+    sh(server, "systemctl stop loops lingers; systemctl reset-failed");
     eventually(&fleet.site, "! luciactl why web-1 | grep -e 'keeps restarting' -e 'reset-failed'");
 }
 
@@ -58,6 +60,7 @@ fn searches_and_aliases(fleet: &Quickstart, server: &Node) {
     ] {
         let shown = sh(&fleet.site, &format!("luciactl logs web-1 {options}"));
         assert_eq!(shown.matches("#found").count(), count, "{options}: {shown}");
+        assert!(!shown.contains("\\u{"), "{options}: {shown}");
     }
     assert_eq!(sh(server, "journalctl | grep lucia-journal- || true"), "", "a search without a match writes no log");
     sh(
