@@ -88,6 +88,11 @@ impl TokenBucket {
         self.full_at.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less).is_ok()
     }
 
+    pub(crate) fn return_token(&self, rate: Rate) {
+        let each = saturating_nanos(rate.window) / u64::from(rate.most.max(1));
+        let _ = self.full_at.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |full_at| full_at.checked_sub(each));
+    }
+
     pub(crate) fn is_full(&self, now: Duration) -> bool {
         self.full_at.load(Ordering::Relaxed) <= saturating_nanos(now)
     }
@@ -130,6 +135,11 @@ impl<K: Ord + Clone> TokenBuckets<K> {
             self.drop_full_buckets(now);
         }
         (self.each.len() < self.max).then(|| self.each.entry(key.clone()).or_default().try_take_token(self.rate, now))
+    }
+
+    /// The bucket that further keys share gets nothing back.
+    pub(crate) fn return_token(&self, key: &K) {
+        self.each.get(key).into_iter().for_each(|bucket| bucket.return_token(self.rate));
     }
 
     /// Forgets keys with a full bucket, which holds no information.
@@ -182,6 +192,12 @@ impl SourceRateLimiter {
         let Rate { most, window } = self.rate;
         let message = format!("More than {most} calls of this kind from one source within {} s.", window.as_secs());
         Err(Refusal::new(Code::TooManyRequests, message))
+    }
+
+    /// Takes back [`Self::charge_call`] for a caller who has turned out to have a rate of their own.
+    pub(crate) fn refund_call(&self, from: IpAddr) {
+        let [.., sources] = &lock(&self.buckets).0;
+        sources.return_token(&Source::from_address(from));
     }
 }
 

@@ -8,7 +8,7 @@ use lucia_agent::client::retry;
 use lucia_daemon::backoff::Backoff;
 use lucia_proto::base::challenge::Nonce;
 use lucia_proto::base::ids::NodeId;
-use lucia_proto::base::limits::{HEARTBEAT_GAP, HEARTBEAT_INTERVAL, REQUESTS_GAP, REQUESTS_LONG_POLL};
+use lucia_proto::base::limits::{CALL_GAP, FOLLOW_UP_GAP, HEARTBEAT_INTERVAL, REQUESTS_LONG_POLL};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::heartbeat::HeartbeatReply;
 use lucia_proto::node::results::{JobEnd, JobResult, JobSummary};
@@ -139,7 +139,7 @@ async fn reconnect_if_closed(node: &mut SimNode) -> Result<(), Failure> {
 async fn long_poll(mut node: SimNode, number: u32, wake: &Notify, events: &Events) {
     let mut backoff = Backoff::new(u64::from(!number));
     while !events.is_closed() {
-        let next = Instant::now() + REQUESTS_GAP;
+        let next = Instant::now() + CALL_GAP;
         let call = async {
             reconnect_if_closed(&mut node).await?;
             node.requests().await
@@ -166,7 +166,7 @@ async fn run_node(mut node: SimNode, number: u32, interval: Duration, wake: &Not
             Ok(delivered) => {
                 backoff.reset();
                 accepted = delivered;
-                if delivered.is_some() { HEARTBEAT_GAP } else { backoff.with_jitter(interval) }
+                if delivered.is_some() { FOLLOW_UP_GAP } else { backoff.with_jitter(interval) }
             }
             Err(failure) => {
                 back_off(failure, &mut backoff, events).await;

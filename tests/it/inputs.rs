@@ -212,14 +212,14 @@ async fn flooding_node_affects_only_itself() {
     world.sleep_through(Duration::from_secs(2)).await;
     let beat = heartbeat(&world);
     let mut codes = Vec::new();
-    for _ in 0..100 {
+    for _ in 0..190 {
         let reply = client.send_report(Endpoint::Heartbeat, &beat).await;
         if reply.status != 200 {
             assert!(reply.headers.contains_key("retry-after"), "{reply:?}");
         }
         codes.push(reply.code());
     }
-    assert_eq!(codes.iter().filter(|code| code.is_none()).count(), 10);
+    assert_eq!(codes.iter().filter(|code| code.is_none()).count(), 100);
     assert_eq!(codes.iter().filter(|code| **code == Some(Code::TooManyRequests)).count(), 90);
     let from = world.now();
     other.run(Duration::from_secs(120)).await;

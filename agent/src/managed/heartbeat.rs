@@ -15,7 +15,7 @@ use lucia_proto::base::code::Code;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::extensions::Extensions;
 use lucia_proto::base::ids::NodeId;
-use lucia_proto::base::limits::{HEARTBEAT_GAP, HEARTBEAT_INTERVAL};
+use lucia_proto::base::limits::{CALL_GAP, FOLLOW_UP_GAP, HEARTBEAT_INTERVAL};
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::calls::Endpoint;
@@ -316,14 +316,14 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
         // If the call had to reconnect, the report has named the former connection's address.
         let has_moved = self.client.local_address().await.is_some_and(|address| Some(address) != local_address);
         let has_new_start = self.starts.as_ref().map(StartHistory::start_id) != report.start_id.as_ref();
-        Ok(Some(if has_next_page || has_moved || has_new_start { HEARTBEAT_GAP } else { delay }))
+        Ok(Some(if has_next_page || has_moved || has_new_start { FOLLOW_UP_GAP } else { delay }))
     }
 
     /// Returns the delay from an accepted heartbeat to the next.
     fn next_delay(&mut self, since_boot: Duration) -> Duration {
         let mut inbox = self.inbox.borrow_mut();
         if inbox.take_new_outcome_flag() {
-            HEARTBEAT_GAP
+            FOLLOW_UP_GAP
         } else if inbox.jobs_need_worker_time(since_boot) {
             self.backoff.next_delay(AWAITING_TIME, None)
         } else {
@@ -366,6 +366,9 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
         let drawn = drawn.inspect_err(|error| tracing::warn!("{}", crate::host::error_chain(error))).ok().flatten();
         let mut orders = inbox.build_report(drawn.as_deref(), since_boot);
         let mut extensions = agent::heartbeat_extensions(crate::host::build::version(), &policy.rules);
+        if inbox.is_job_queue_full() {
+            extensions = extensions.with(agent::QUEUE_FULL, "1");
+        }
         if !policy.is_usable() {
             extensions = extensions.with(agent::INVALID_POLICY, "yes");
         }
@@ -445,7 +448,7 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
         let former_starts = self.starts.as_ref().map_or(&[][..], StartHistory::former_starts);
         let mut inbox = self.inbox.borrow_mut();
         if let Some(accepted_report) = accepted_report {
-            inbox.acknowledge_report(state, accepted_report).or_else(tolerate_write_error)?;
+            inbox.acknowledge_report(accepted_report);
         }
         let machine = names::machine_hostname(self.shared).and_then(|name| name.parse::<Hostname>().ok());
         let machine = machine.as_ref();
@@ -479,15 +482,16 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
     pub async fn run_until_exit(mut self) -> Result<Ending, String> {
         loop {
             self.shared.set_watchdog_deadline("heartbeat", WAIT_MAX);
+            let gap = sleep(CALL_GAP);
             let done = self.tick().await.map_err(|error| crate::host::error_chain(&*error));
             if let Some(ending) = self.inbox.borrow().ending() {
                 return Ok(ending);
             }
             let pause = done.map_err(|why| format!("{why}; the agent is restarting to reload its state"))?;
             self.shared.set_watchdog_deadline("heartbeat", pause);
-            // However often the controller wakes it, the node sends at most five heartbeats a second.
-            sleep(pause.min(HEARTBEAT_GAP)).await;
-            let _ = timeout(pause.saturating_sub(HEARTBEAT_GAP), self.shared.wake.notified()).await;
+            let _ = timeout(pause, self.shared.wake.notified()).await;
+            // However often the controller wakes it.
+            gap.await;
         }
     }
 }

@@ -2,7 +2,7 @@
 //! way.
 
 use lucia_daemon::backoff::Backoff;
-use lucia_proto::base::limits::{QUERIES_MAX, REQUESTS_GAP};
+use lucia_proto::base::limits::{CALL_GAP, QUERIES_MAX};
 use lucia_proto::calls::Endpoint;
 use lucia_proto::node::queries::Query;
 use lucia_proto::node::report::Purpose;
@@ -28,7 +28,7 @@ pub(super) async fn long_poll_forever(
     let mut works = true;
     loop {
         let (start_id, certificate) = shared.wait_for_call_credentials().await;
-        let gap = sleep(REQUESTS_GAP);
+        let gap = sleep(CALL_GAP);
         let running = shared.outbox.borrow().running.iter().copied().collect();
         let report =
             RequestsReport { node_id: client.node_id().clone(), purpose: Purpose::Requests, start_id, running };

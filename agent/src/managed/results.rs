@@ -7,7 +7,7 @@ use lucia_daemon::backoff::Backoff;
 use lucia_daemon::failure::Failure;
 use lucia_proto::base::ids::StartId;
 use lucia_proto::base::json;
-use lucia_proto::base::limits::{CHAIN_PEM_MAX, RESULTS_CALL_MAX, RESULTS_GAP, RESULTS_PER_CALL_MAX};
+use lucia_proto::base::limits::{CALL_GAP, CHAIN_PEM_MAX, RESULTS_CALL_MAX, RESULTS_PER_CALL_MAX};
 use lucia_proto::calls::Endpoint;
 use lucia_proto::node::first_contact::Accepted;
 use lucia_proto::node::report::Purpose;
@@ -30,6 +30,8 @@ use crate::orders::job::files::JobFiles;
 /// The space left in a call after certificates, proof and the list of running jobs.
 const BODY_BYTES_MAX: usize = RESULTS_CALL_MAX - CHAIN_PEM_MAX - 4096;
 
+/// A job that ends within this time is not announced as running.
+const SHORT_JOB: Duration = Duration::from_millis(300);
 /// The pause while a trial keeps a finished job in `orders.json`.
 const TRIAL_WAIT: Duration = Duration::from_secs(10);
 
@@ -47,8 +49,9 @@ pub(super) async fn upload_until_fatal_error(
             |outbox: &Outbox| is_urgent(outbox) || outbox.running.iter().any(|order| !announced.contains(order));
         drop(outbox.wait_for(has_news).await);
         // Wait briefly for a result, so that a short job needs one call instead of two.
-        drop(timeout(RESULTS_GAP, outbox.wait_for(is_urgent)).await);
+        drop(timeout(SHORT_JOB, outbox.wait_for(is_urgent)).await);
         let (start_id, certificate) = shared.wait_for_call_credentials().await;
+        let gap = sleep(CALL_GAP);
         let sent = async {
             let body = next_batch(root, &shared.outbox.borrow(), start_id)?;
             let answer = client.send_body(Endpoint::Results, Purpose::RequestResult, &body, &certificate.pem).await;
@@ -76,7 +79,7 @@ pub(super) async fn upload_until_fatal_error(
                 sleep(backoff.next_delay(retry::WAITING, None)).await;
             }
         }
-        sleep(RESULTS_GAP).await;
+        gap.await;
     }
 }
 
@@ -112,6 +115,10 @@ fn drop_acknowledged(
     shared.outbox.send_modify(|outbox| outbox.answers.retain(|answer| !sent.answers.contains(answer)));
     for &JobResult { order, .. } in sent.results.iter() {
         // Dequeue first: a queued job without a file would start again.
+        if inbox.is_job_queue_full() {
+            // The controller has more, once it hears that there is room.
+            shared.wake.notify_one();
+        }
         inbox.dequeue_job(&shared.state, order)?;
         JobFiles::open_or_create(root)?.remove(order)?;
         shared.outbox.send_modify(|outbox| outbox.ended.retain(|(_, other)| *other != order));

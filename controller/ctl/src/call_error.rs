@@ -33,9 +33,9 @@ problems! {
             ["Check the name and this computer's DNS. {NEW_NAME_HINT}"];
         NameRefused(to: String) = "", UNAVAILABLE, ["the controller at {to} has no certificate for that name"],
             ["On the site's host, lucia-enrollment-worker setup prints the right address, or what is wrong. {NEW_NAME_HINT}"];
-        Dropped(to: String) = "", UNAVAILABLE, ["the controller at {to} closed the connection before the TLS handshake completed"],
-            ["this computer's address is probably not in allowed-networks in the controller's settings, or a load \
-                 balancer and proxy-protocol disagree; its log says which: journalctl -u lucia-controller"];
+        Dropped(to: String) = "", UNAVAILABLE, ["the controller at {to} keeps closing the connection before the TLS handshake completes"],
+            ["It is overloaded with connections, this computer's address is not in its allowed-networks, or a load \
+              balancer and proxy-protocol disagree. Its log says which: journalctl -u lucia-controller"];
         RevokedCa(to: String) = "ca_revoked", FAILED,
             ["the server at {to} has a certificate from a revoked CA, so nothing was sent."],
             ["It may be a thief's. If it is your site, it was restored from before the revocation: on its host, run \
@@ -93,6 +93,7 @@ fn refusal_hint(code: Code) -> &'static str {
         Code::RoleRequired => {
             "Ask an owner (see luciactl account owners), or ask the worker's administrator to make you one."
         }
+        Code::TooManyRequests => "The controller has limited this caller for a minute. Run fewer commands at once.",
         Code::NoRoster => "Approve the first owner on the worker's host: lucia-enrollment-worker owner pending.",
         Code::DraftNotFound => "See luciactl orders.",
         Code::PasskeyNotFound => "See luciactl account passkey list.",

@@ -1,6 +1,7 @@
 //! Calls to the controller: over its Unix socket as the operator, or over TLS as an owner who signs each request.
 
 mod auth;
+mod link;
 pub(crate) mod lists;
 
 use std::collections::BTreeMap;
@@ -9,9 +10,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock, PoisonError};
 use std::time::Duration;
 
-use http::{HeaderMap, Request, StatusCode, header};
+use http::{HeaderMap, Request, Response, StatusCode, header};
 use hyper::body::Bytes;
-use lucia_daemon::http::{Connection, HttpError, Stream};
+use lucia_daemon::http::{Connection, HttpError};
 use lucia_people::api::acts::ActsView;
 use lucia_people::api::agents::AgentLine;
 use lucia_people::api::audit::{AuditView, NewerLine};
@@ -46,6 +47,7 @@ use serde::{Deserialize, Serialize};
 use tokio::net::UnixStream;
 use tokio::sync::Mutex;
 
+use self::link::ControllerLink;
 use self::lists::NodeRow;
 use crate::call_error::{CallError, malformed_response};
 use crate::files::{self, FileError, IsSecret};
@@ -93,7 +95,7 @@ pub(crate) struct OwnerIdentity {
     read_only: Mutex<ReadOnlyState>,
     /// The key's file.
     file: PathBuf,
-    tls: Tls,
+    link: ControllerLink,
     /// The next challenge, from the last response.
     challenge: Mutex<Option<Challenge>>,
 }
@@ -135,7 +137,7 @@ impl OwnerIdentity {
             key,
             read_only,
             file,
-            tls,
+            link: ControllerLink::new(tls),
             challenge: Mutex::new(None),
         })
     }
@@ -242,15 +244,8 @@ impl OwnerIdentity {
     }
 
     async fn send_once(&self, call: &Call, proof: Option<String>) -> Result<HttpReply, CallError> {
-        let stream = self.tls.connect().await?;
-        let closed = || self.tls.address.unreachable_error(std::io::ErrorKind::ConnectionAborted.into());
-        let answer = send_http_request(
-            Box::new(stream),
-            call.to_request(&self.tls.address.authority(), proof)?,
-            call.answer_max(),
-            closed,
-        )
-        .await?;
+        let request = call.to_request(&self.controller_address(), proof)?;
+        let answer = HttpReply::from(self.link.exchange(request, call.answer_max()).await?);
         let next = answer.headers.get(NEXT_CHALLENGE_HEADER).and_then(|value| value.to_str().ok());
         if let Some(next) = next.and_then(|next| NextChallenge::from_header(next).ok()) {
             *self.challenge.lock().await = Some(next.into_challenge());
@@ -260,7 +255,7 @@ impl OwnerIdentity {
 
     /// Returns the controller's `HOST:PORT`.
     pub(crate) fn controller_address(&self) -> String {
-        self.tls.address.authority()
+        self.link.authority()
     }
 
     pub(crate) fn join_command(&self) -> String {
@@ -542,8 +537,14 @@ impl Client {
             let answer = match self {
                 Self::Socket(path) => with_timeout(send_over_socket(path, &call)).await,
                 Self::Owner(me) => me.send_authorized(&call).await,
-            }?;
-            let Some(pause) = retry::retry_delay(answer.status, &answer.headers, waited) else { return Ok(answer) };
+            };
+            let pause = match &answer {
+                Ok(answer) => retry::retry_delay(answer.status, &answer.headers, waited),
+                // The call for its challenge was limited.
+                Err(error) if error.refusal_code() == Some(Code::TooManyRequests) => retry::delay_for(1, waited),
+                Err(_) => None,
+            };
+            let Some(pause) = pause else { return answer };
             retry::warn_rate_limited();
             tokio::time::sleep(pause).await;
             waited += pause;
@@ -607,6 +608,13 @@ struct HttpReply {
     body: Bytes,
 }
 
+impl From<Response<Bytes>> for HttpReply {
+    fn from(response: Response<Bytes>) -> Self {
+        let (head, body) = response.into_parts();
+        Self { status: head.status, headers: head.headers, body }
+    }
+}
+
 impl HttpReply {
     fn parse_json<T: DeserializeOwned>(&self) -> Result<T, CallError> {
         self.check_status()?;
@@ -644,23 +652,12 @@ impl HttpReply {
 async fn send_over_socket(path: &Path, call: &Call) -> Result<HttpReply, CallError> {
     let unreachable = |err| CallError::NoSocket(path.to_owned(), err);
     let stream = UnixStream::connect(path).await.map_err(unreachable)?;
-    send_http_request(Box::new(stream), call.to_request("localhost", None)?, call.answer_max(), || CallError::Closed)
-        .await
-}
-
-async fn send_http_request(
-    stream: Box<dyn Stream>,
-    request: Request<Vec<u8>>,
-    answer_max: usize,
-    closed_error: impl Fn() -> CallError,
-) -> Result<HttpReply, CallError> {
     let to_call_error = |error| match error {
-        HttpError::Broken(_) => closed_error(),
+        HttpError::Broken(_) => CallError::Closed,
         HttpError::TooLarge => malformed_response(error),
     };
-    let mut connection = Connection::start(stream).await.map_err(to_call_error)?;
-    let response = connection.send(request, answer_max).await;
+    let mut connection = Connection::start(Box::new(stream)).await.map_err(to_call_error)?;
+    let response = connection.send(call.to_request("localhost", None)?, call.answer_max()).await;
     connection.close().await;
-    let (head, body) = response.map_err(to_call_error)?.into_parts();
-    Ok(HttpReply { status: head.status, headers: head.headers, body })
+    Ok(response.map_err(to_call_error)?.into())
 }

@@ -19,7 +19,11 @@ pub(crate) fn retry_delay(status: StatusCode, headers: &HeaderMap, waited: Durat
     if status != StatusCode::TOO_MANY_REQUESTS {
         return None;
     }
-    let seconds: u64 = headers.get(header::RETRY_AFTER)?.to_str().ok()?.parse().ok()?;
+    delay_for(headers.get(header::RETRY_AFTER)?.to_str().ok()?.parse().ok()?, waited)
+}
+
+/// Returns this pause, unless the call has waited long enough.
+pub(crate) fn delay_for(seconds: u64, waited: Duration) -> Option<Duration> {
     let pause = Duration::from_secs(seconds.max(1));
     (waited.saturating_add(pause) <= WAIT_MAX).then_some(pause)
 }

@@ -24,7 +24,7 @@ use super::route::{ListenerKind, Route, RouteTarget};
 use super::state::{AppState, Peer, budget_account};
 use super::wire::body::ResponseBody;
 use super::wire::budget::Upload;
-use super::wire::gate::ConnectionPermit;
+use super::wire::gate::{Allowance, ConnectionPermit};
 use super::wire::pace::ConnectionDeadlines;
 use super::{auth, checks, observe, page, source, token};
 use crate::parts::Requester;
@@ -128,7 +128,9 @@ impl AppState {
                     Caller::Stranger(_) => found.id.as_ref().map(NodeId::to_string),
                     Caller::Token => found.row.is_for_connector().then(|| "connector".to_owned()),
                 };
-                permit.mark_authenticated(source, name.as_deref(), Instant::now());
+                let is_person = matches!(by, Caller::Person(_) | Caller::ReadOnly(..));
+                let allowance = if is_person { Allowance::Person } else { Allowance::Machine };
+                permit.mark_authenticated(source, name.as_deref(), allowance, Instant::now());
                 if let Caller::Person(Requester::Owner { id, .. }) = &by {
                     self.shared.parts.people.note_address(id, source);
                 }

@@ -13,7 +13,7 @@ use std::time::Duration;
 use lucia_proto::base::challenge::{ChallengeId, NextChallenge, Nonce, Scope};
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
-use lucia_proto::base::limits::{CHALLENGE_LIFETIME, PROOFS_PER_SECOND, SOURCES_MAX};
+use lucia_proto::base::limits::{CHALLENGE_LIFETIME, OWNER_PROOFS_PER_SECOND, PROOFS_PER_SECOND, SOURCES_MAX};
 use lucia_proto::base::time::Clock;
 use lucia_proto::owners::owner::OwnerId;
 use ring::hmac;
@@ -32,8 +32,6 @@ const COUNTER_MASK: u64 = (1 << COUNTER_BITS) - 1;
 const DISCOVERIES_PER_SOURCE: u32 = 20;
 /// The same limit for all sources together, which bounds the used set. It takes twenty sources to reach it.
 const DISCOVERIES_PER_SECOND: u32 = 400;
-/// Proofs of one person in a second.
-pub(super) const OWNER_PROOFS_PER_SECOND: u32 = 40;
 const SECOND: Duration = Duration::from_secs(1);
 const ID_LABEL: &[u8] = b"lucia-challenge-id-v1";
 const NONCE_LABEL: &[u8] = b"lucia-nonce-v1";

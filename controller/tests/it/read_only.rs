@@ -193,28 +193,33 @@ fn sessions_are_listed_audited_bounded_and_ended() {
     assert!(!can_read(&site, &bobs));
 }
 
-#[test]
-fn session_rate_limit_does_not_affect_the_owner_key() {
-    // 32 calls at once for each caller.
-    let site = Site::with_settings("connections = { max = 64, per-source = 8, reserved = 16 }\n", Timeouts::default());
-    let world = OrderWorld::new(site.at);
-    publish_roster(&site, &world);
-    let session = start_session(&site, &world.alice, 90, ReadScope::Fleet);
-    let [mut owner, mut thief] = [&world.alice, &session].map(|who| {
-        let path = PeopleCall::Me.path();
-        let signed = owner_request(site.ca.root().sha256(), &who.id, "GET", path, "");
-        let proof = OwnerProof::sign(&signed, &challenge(&site), &who.key).unwrap().to_header();
-        let mut stream = site.tls();
-        let answer = exchange(&mut stream, &request("GET", path, &[(OWNER_PROOF_HEADER, &proof)], ""));
-        assert_eq!(answer.unwrap().status, 200);
-        stream
-    });
-    let any_call = |stream: &mut Tls| {
-        stream.write_all(&request("GET", PeopleCall::Challenge.path(), &[], "")).unwrap();
-        read_response(stream).unwrap().status
-    };
-    assert!((0..1000).any(|_| any_call(&mut thief) == 429));
-    for nth in 0..24 {
-        assert_eq!(any_call(&mut owner), 200, "call {nth}");
+/// Beside other tests, one client might never reach a person's rate.
+mod alone {
+    use super::*;
+
+    #[test]
+    fn session_rate_limit_does_not_affect_the_owner_key() {
+        let site =
+            Site::with_settings("connections = { max = 64, per-source = 8, reserved = 16 }\n", Timeouts::default());
+        let world = OrderWorld::new(site.at);
+        publish_roster(&site, &world);
+        let session = start_session(&site, &world.alice, 90, ReadScope::Fleet);
+        let [mut owner, mut thief] = [&world.alice, &session].map(|who| {
+            let path = PeopleCall::Me.path();
+            let signed = owner_request(site.ca.root().sha256(), &who.id, "GET", path, "");
+            let proof = OwnerProof::sign(&signed, &challenge(&site), &who.key).unwrap().to_header();
+            let mut stream = site.tls();
+            let answer = exchange(&mut stream, &request("GET", path, &[(OWNER_PROOF_HEADER, &proof)], ""));
+            assert_eq!(answer.unwrap().status, 200);
+            stream
+        });
+        let any_call = |stream: &mut Tls| {
+            stream.write_all(&request("GET", PeopleCall::Challenge.path(), &[], "")).unwrap();
+            read_response(stream).unwrap().status
+        };
+        assert!((0..100_000).any(|_| any_call(&mut thief) == 429));
+        for nth in 0..1000 {
+            assert_eq!(any_call(&mut owner), 200, "call {nth}");
+        }
     }
 }

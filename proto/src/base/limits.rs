@@ -46,7 +46,7 @@ pub const ENDPOINT_NAME_MAX: usize = 64;
 /// How long a challenge may be answered: bounds the used set and a replay's usefulness.
 pub const CHALLENGE_LIFETIME: Duration = Duration::from_secs(120);
 /// Accepted proofs of one node in one second: bounds the used set against an enrolled node.
-pub const PROOFS_PER_SECOND: u32 = 10;
+pub const PROOFS_PER_SECOND: u32 = 100;
 /// Time between two heartbeats of an agent.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(30);
 /// A node seen within this time is `Online`.
@@ -261,7 +261,8 @@ pub const ORDER_SIGNATURES_MAX: usize = 2;
 pub const ORDER_LIFETIME_MAX: Duration = Duration::from_secs(24 * 3600);
 /// An owner's clock may be ahead of the worker's by this much.
 pub const ORDER_AHEAD: Duration = Duration::from_secs(5 * 60);
-/// Nonces of one-shot orders remembered at once: bounds the order memory file.
+/// Dated nonces of one-shot orders remembered at once: bounds the order memory file. Beyond this the oldest is
+/// forgotten, and no order that old is accepted any more.
 pub const ORDER_NONCES_MAX: usize = 1024;
 /// Subjects that state orders keep in force: bounds the order memory file.
 pub const ORDER_SUBJECTS_MAX: usize = 1024;
@@ -314,8 +315,10 @@ pub const OWNER_REQUEST_MAX: usize = 4096;
 pub const REQUEST_TARGET_MAX: usize = 1024;
 /// The header with an owner's proof: protects the controller's header buffer.
 pub const OWNER_PROOF_HEADER_MAX: usize = 8 * 1024;
-/// Calls with an owner's proof per source per second, since each costs a verification before the caller is known.
+/// Failed proofs of owners per source per second, since each costs a verification. A page's changes count too.
 pub const OWNER_CALLS_PER_SOURCE: u32 = 50;
+/// Accepted proofs of one person in one second: more than dozens of commands at once need.
+pub const OWNER_PROOFS_PER_SECOND: u32 = 1000;
 /// Owner applications per source per minute, since each costs a verification and a write.
 pub const APPLICATIONS_PER_SOURCE: u32 = 5;
 /// Pending applications per source, so that one host cannot fill the list.
@@ -374,12 +377,11 @@ pub const LISTED_JOIN_TOKENS_MAX: usize = 2 * JOIN_TOKENS_MAX;
 pub const REQUESTS_LONG_POLL: Duration = Duration::from_secs(25);
 /// The same in a large fleet, so that waiting takes fewer calls than heartbeats do. Agents give up soon after.
 pub const REQUESTS_LONG_POLL_MAX: Duration = Duration::from_secs(35);
-/// Shortest time between two heartbeats of an agent. With the next two it adds up to [`PROOFS_PER_SECOND`].
-pub const HEARTBEAT_GAP: Duration = Duration::from_millis(200);
-/// Shortest time between two of its `requests` calls.
-pub const REQUESTS_GAP: Duration = Duration::from_millis(500);
-/// Shortest time between two of its `results` calls.
-pub const RESULTS_GAP: Duration = Duration::from_millis(334);
+/// Shortest time between the starts of two heartbeats of an agent, and likewise of its `requests` and `results` calls.
+/// The three together stay within [`PROOFS_PER_SECOND`].
+pub const CALL_GAP: Duration = Duration::from_millis(31);
+/// How soon a heartbeat follows when the agent has news for the controller.
+pub const FOLLOW_UP_GAP: Duration = Duration::from_millis(200);
 /// Open asks of one node: protects the node and the controller's memory.
 pub const QUERIES_MAX: usize = 8;
 /// The body of an ask.

@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use lucia_proto::base::limits::MACHINES_MAX;
+use lucia_proto::base::limits::{MACHINES_MAX, OWNER_PROOFS_PER_SECOND, PROOFS_PER_SECOND};
 use lucia_proto::base::network::Network;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -37,11 +37,36 @@ const KNOWN_MAX: usize = 2 * MACHINES_MAX;
 const KNOWN_PER_PRINCIPAL: usize = 4;
 /// Interval between sweeps for expired entries.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
-/// Connections per node or person that do not count against their source. A node uses two or three, as does each of its
-/// clones.
-const CONNECTIONS_PER_PRINCIPAL: usize = 16;
+/// What a connection costs its source until a key is proved on it: the handshake, a challenge and the first call.
+const CALLS_UNTIL_PROOF: usize = 3;
 /// In this window a source may make four calls per allowed connection, also in one burst.
 const CALLS_WINDOW: Duration = Duration::from_secs(4);
+
+/// What an authenticated caller may use, apart from their source's share.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Allowance {
+    /// A node uses two or three connections, as does each of its clones. The connector gets the same.
+    Machine,
+    /// A person's script may run dozens of commands at once.
+    Person,
+}
+
+impl Allowance {
+    const fn connections(self) -> usize {
+        match self {
+            Self::Machine => 16,
+            Self::Person => 64,
+        }
+    }
+
+    const fn rate(self) -> Rate {
+        let per_second = match self {
+            Self::Machine => PROOFS_PER_SECOND,
+            Self::Person => OWNER_PROOFS_PER_SECOND,
+        };
+        Rate::new(4 * per_second, CALLS_WINDOW)
+    }
+}
 
 /// The connection slots.
 #[derive(Debug)]
@@ -49,8 +74,6 @@ pub(crate) struct ConnectionGate {
     limits: ConnectionLimits,
     proxies: Vec<Network>,
     slots: Mutex<ConnectionSlots>,
-    /// The call rate of one unauthenticated source or one authenticated identity.
-    rate: Rate,
     /// The strangers' buckets. Known sources have their own, which strangers cannot exhaust.
     calls: Mutex<SourceBuckets>,
     begun: Instant,
@@ -162,7 +185,7 @@ impl ConnectionSlots {
     }
 
     /// Whether `name` is in the table of authenticated identities, or can be added.
-    fn try_register_principal(&mut self, name: &str, now: Instant, uptime: Duration) -> bool {
+    fn try_register_principal(&mut self, name: &str, allowance: Allowance, now: Instant, uptime: Duration) -> bool {
         if self.by_principal.contains_key(name) {
             return true;
         }
@@ -173,7 +196,8 @@ impl ConnectionSlots {
             return false;
         }
         self.number += 1;
-        let principal = Arc::new(Principal { number: self.number, calls: TokenBucket::default() });
+        let principal =
+            Arc::new(Principal { number: self.number, rate: allowance.rate(), calls: TokenBucket::default() });
         self.by_principal.insert(name.to_owned(), PrincipalEntry { principal, sources: Vec::new() });
         true
     }
@@ -235,6 +259,7 @@ impl ConnectionSlots {
 #[derive(Debug)]
 struct Principal {
     number: u64,
+    rate: Rate,
     calls: TokenBucket,
 }
 
@@ -258,7 +283,6 @@ impl ConnectionGate {
             limits,
             proxies: trusted_proxies,
             slots: Mutex::new(ConnectionSlots::new(rate)),
-            rate,
             calls: Mutex::new(SourceBuckets::new(rate)),
             begun: Instant::now(),
             refused: Mutex::default(),
@@ -368,7 +392,7 @@ impl ConnectionPermit {
     /// rate; all other callers from one source share one.
     pub(crate) fn try_take_rate_token(&self, from: IpAddr, now: Instant) -> bool {
         match self.principal.get() {
-            Some(principal) => principal.calls.try_take_token(self.gate.rate, self.gate.uptime_at(now)),
+            Some(principal) => principal.calls.try_take_token(principal.rate, self.gate.uptime_at(now)),
             None => self.gate.try_take_source_rate_token(&mut lock(&self.gate.slots), self.source_of_call(from), now),
         }
     }
@@ -376,14 +400,28 @@ impl ConnectionPermit {
     /// Records that a call from `from` authenticated a node or a member of the roster. `principal_name` is `None` for a token.
     /// Within their limits, the source becomes known and this slot no longer counts as a stranger's. A proxy does not
     /// become known through its clients.
-    pub(crate) fn mark_authenticated(&self, from: IpAddr, principal_name: Option<&str>, now: Instant) {
+    pub(crate) fn mark_authenticated(
+        &self,
+        from: IpAddr,
+        principal_name: Option<&str>,
+        allowance: Allowance,
+        now: Instant,
+    ) {
         let source = self.source_of_call(from);
         let since = self.gate.uptime_at(now);
         let mut guard = lock(&self.gate.slots);
         let slots = &mut *guard;
         let listed = principal_name.unwrap_or_default();
-        if !slots.try_register_principal(listed, now, since) {
+        if !slots.try_register_principal(listed, allowance, now, since) {
             return;
+        }
+        // Each command makes a connection, so a loop of commands would otherwise be limited as a stranger is.
+        if allowance == Allowance::Person
+            && self.principal.get().is_none()
+            && let Some(PrincipalEntry { principal, .. }) = slots.by_principal.get(listed)
+        {
+            let paid = (0..CALLS_UNTIL_PROOF).filter(|_| principal.calls.try_take_token(principal.rate, since));
+            paid.for_each(|_| slots.known_calls.return_token(&source));
         }
         if principal_name.is_some()
             && !self.is_proxy
@@ -391,7 +429,7 @@ impl ConnectionPermit {
             && (slots.strangers.contains(self.id) || slots.neighbors.contains(self.id))
             && let Some(proven) = slots.by_principal.get(listed)
             // Each of its connections holds one reference, and so does the table.
-            && Arc::strong_count(&proven.principal) <= CONNECTIONS_PER_PRINCIPAL
+            && Arc::strong_count(&proven.principal) <= allowance.connections()
             && self.principal.set(Arc::clone(&proven.principal)).is_ok()
         {
             slots.remove_unproven(self.id);

@@ -187,6 +187,7 @@ impl People {
             let verified =
                 proof.verify(&nonce, &roster, dummy, &arrived).map_err(|error| owner_proof_refusal(&error))?;
             self.challenges.consume(&proof.challenge_id, ChallengeUser::Owner(&verified.owner().id))?;
+            self.calls.refund_call(from);
             return Ok((verified, None));
         };
         let Credential { owner, scope: (_, scope), .. } = &session.credential;
@@ -194,6 +195,7 @@ impl People {
         let verified =
             proof.verify_with_caller(&nonce, caller, dummy, &arrived).map_err(|error| owner_proof_refusal(&error))?;
         self.challenges.consume(&proof.challenge_id, ChallengeUser::ReadOnly(owner))?;
+        self.calls.refund_call(from);
         if let Some(live_session) = lock(&self.read_only).find(&proof.key) {
             (live_session.used, live_session.from) = (self.clock.since_boot(), from);
         }

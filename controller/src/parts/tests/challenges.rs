@@ -119,11 +119,11 @@ fn used_challenges_are_pruned_after_two_minutes() {
 }
 
 #[test]
-fn node_is_limited_to_ten_proofs_per_second() {
+fn node_is_limited_to_100_proofs_per_second() {
     let world = World::new();
     let (a, b) = (world.node(1), world.node(2));
     world.advance(1);
-    for _ in 0..10 {
+    for _ in 0..100 {
         a.heartbeat(&world).unwrap();
     }
     let challenge = a.challenge(&world);

@@ -154,9 +154,8 @@ fn session_changes_share_the_proof_rate_limit() {
     publish_roster(&world, &fleet);
     add_passkey(&world, 71, &fleet.alice).unwrap();
     let change = |who: &TestOwner, from| refusal_code(world.parts.people.charge_change_rate_limit(&who.id, from));
-    let most = u8::try_from(crate::parts::challenges::OWNER_PROOFS_PER_SECOND).unwrap();
-    for n in 0..most {
-        assert_eq!(change(&fleet.alice, ip(n)), None, "{n}");
+    for n in 0..lucia_proto::base::limits::OWNER_PROOFS_PER_SECOND {
+        assert_eq!(change(&fleet.alice, ip(u8::try_from(n % 100).unwrap())), None, "{n}");
     }
     // Her limit applies from any address and to signed calls too, and affects no one else.
     assert_eq!(change(&fleet.alice, ip(100)), Some(Code::TooManyRequests));
@@ -167,6 +166,7 @@ fn session_changes_share_the_proof_rate_limit() {
     sign_in_with(&world, 71).unwrap();
     // One address is limited too.
     world.advance(1);
+    let most = 40_u8;
     let changes = [&fleet.alice, &fleet.bob, &fleet.victor, &fleet.mallory].into_iter().cycle();
     let taken = |who: &TestOwner| {
         world

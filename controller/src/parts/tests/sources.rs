@@ -38,9 +38,9 @@ fn proof_rate_holds_across_second_boundaries() {
     let mut taken = 0;
     for _ in 0..3 {
         world.clock.advance(Duration::from_millis(30));
-        taken += (0..20).filter(|_| node.heartbeat(&world).is_ok()).count();
+        taken += (0..120).filter(|_| node.heartbeat(&world).is_ok()).count();
     }
-    assert!(taken <= 10, "{taken} proofs within 90 ms");
+    assert!(taken <= 100 + 6, "{taken} proofs within 90 ms");
 }
 
 #[test]

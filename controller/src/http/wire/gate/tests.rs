@@ -42,7 +42,7 @@ async fn full_gate_evicts_only_unauthenticated_connections() {
     let gate = gate(5, 8, 1);
     let now = Instant::now();
     let [node, first, second] = [ip(1000); 3].map(|from| gate.acquire_from(from, now).unwrap());
-    node.mark_authenticated(ip(1000), Some("node"), now);
+    node.mark_authenticated(ip(1000), Some("node"), Allowance::Machine, now);
     let [third, fourth] = [ip(2000), ip(3000)].map(|from| gate.acquire_from(from, now).unwrap());
     let newcomer = gate.acquire_from(ip(4000), now).unwrap();
     assert!(is_evicted(&first).await);
@@ -50,7 +50,7 @@ async fn full_gate_evicts_only_unauthenticated_connections() {
         assert!(!is_evicted(permit).await);
     }
     // A call that was under way cannot win the slot back.
-    first.mark_authenticated(ip(1000), Some("node"), now);
+    first.mark_authenticated(ip(1000), Some("node"), Allowance::Machine, now);
     drop(first);
     assert_eq!(gate.connection_counts().all, 5);
     drop((node, second, third, fourth, newcomer));
@@ -75,7 +75,7 @@ async fn source_at_its_limit_loses_its_oldest_connection() {
 async fn flood_leaves_reserved_slots_to_known_addresses() {
     let gate = gate(100, 8, 25);
     let node = gate.acquire_from(ip(1), Instant::now()).unwrap();
-    node.mark_authenticated(ip(1), Some("node"), Instant::now());
+    node.mark_authenticated(ip(1), Some("node"), Allowance::Machine, Instant::now());
     drop(node);
     let flood: Vec<_> = (0..10_000).filter_map(|n| gate.acquire_from(ip(1000 + n % 50), Instant::now())).collect();
     assert_eq!(gate.connection_counts().all, 75, "strangers get none of the share");
@@ -108,7 +108,7 @@ async fn authenticated_connection_frees_a_stranger_slot() {
     let first = gate.acquire_from(ip(1), now).unwrap();
     let _second = gate.acquire_from(ip(2), now).unwrap();
     assert!(gate.acquire_from(ip(3), now).is_none());
-    first.mark_authenticated(ip(1), Some("node"), now);
+    first.mark_authenticated(ip(1), Some("node"), Allowance::Machine, now);
     let _third = gate.acquire_from(ip(3), now).unwrap();
     assert!(gate.acquire_from(ip(4), now).is_none());
     drop(first);
@@ -152,7 +152,7 @@ async fn connections_behind_one_address_are_limited_per_node() {
     let now = Instant::now();
     let prove = |name: &str| {
         let permit = gate.acquire_from(ip(1), now)?;
-        permit.mark_authenticated(ip(1), Some(name), now);
+        permit.mark_authenticated(ip(1), Some(name), Allowance::Machine, now);
         Some(permit)
     };
     let rack: Vec<_> = (0..80).filter_map(|n| prove(&format!("node{}", n / 2))).collect();
@@ -162,7 +162,7 @@ async fn connections_behind_one_address_are_limited_per_node() {
     drop(strangers);
     // One key can authenticate any number of connections, but only a few count against it alone.
     let one: Vec<_> = (0..500).filter_map(|_| prove("one")).collect();
-    assert_eq!(one.len(), CONNECTIONS_PER_PRINCIPAL + 64);
+    assert_eq!(one.len(), Allowance::Machine.connections() + 64);
     drop((rack, one));
     let slots = lock(&gate.slots);
     assert_eq!((slots.all, slots.strangers.len(), slots.neighbors.len()), (0, 0, 0), "all places come back");
@@ -176,20 +176,20 @@ async fn calls_are_limited_per_source_or_per_node() {
         (0..2000).filter(|_| permit.try_take_rate_token(ip(from), at)).count()
     };
     let [stranger, node, second] = [1; 3].map(|from| gate.acquire_from(ip(from), now).unwrap());
-    node.mark_authenticated(ip(1), Some("node"), now);
+    node.mark_authenticated(ip(1), Some("node"), Allowance::Machine, now);
     // A connection also counts as a call.
     assert_eq!(calls(&gate.acquire_from(ip(2), now).unwrap(), 2, now), 255, "of a source that is not known");
     assert_eq!(calls(&stranger, 1, now), 256, "a source that became known has a count of its own");
     assert!(gate.acquire_from(ip(1), now).is_none());
     assert_eq!(calls(&second, 1, now), 0, "another connection of the source has no calls of its own");
-    assert_eq!(calls(&node, 1, now), 256);
-    second.mark_authenticated(ip(1), Some("node"), now);
+    assert_eq!(calls(&node, 1, now), 400);
+    second.mark_authenticated(ip(1), Some("node"), Allowance::Machine, now);
     assert_eq!(calls(&second, 1, now), 0, "nor has another one of the node");
     assert_eq!(calls(&gate.acquire_from(ip(3), now).unwrap(), 3, now), 255);
     assert_eq!(calls(&stranger, 1, now + Duration::from_secs(1)), 64);
     // Behind a proxy, its clients are counted.
     let proxy = gate.acquire_from("10.9.0.1".parse().unwrap(), now).unwrap();
-    proxy.mark_authenticated(ip(5), Some("node"), now);
+    proxy.mark_authenticated(ip(5), Some("node"), Allowance::Machine, now);
     assert_eq!((calls(&proxy, 5, now), calls(&proxy, 6, now)), (256, 256));
 }
 
@@ -203,7 +203,7 @@ async fn many_strangers_cannot_lock_out_known_sources() {
     let now = Instant::now();
     gate.seed_known_sources([ip(1)], now);
     let node = gate.acquire_from(ip(2), now).unwrap();
-    node.mark_authenticated(ip(2), Some("node"), now);
+    node.mark_authenticated(ip(2), Some("node"), Allowance::Machine, now);
     drop(node);
     let fill = || (0..20_000).filter(|n| gate.acquire_from(net(*n), Instant::now()).is_some()).count();
     fill();
@@ -226,12 +226,27 @@ async fn reconnecting_does_not_reset_the_call_limit() {
     let calls = || {
         let now = Instant::now();
         let permit = gate.acquire_from(ip(1), now).unwrap();
-        permit.mark_authenticated(ip(1), Some("node"), now);
+        permit.mark_authenticated(ip(1), Some("node"), Allowance::Machine, now);
         (0..2000).filter(|_| permit.try_take_rate_token(ip(1), now)).count()
     };
-    assert_eq!((calls(), calls(), calls()), (256, 0, 0));
+    assert_eq!((calls(), calls(), calls()), (400, 0, 0));
     tokio::time::advance(Duration::from_secs(1)).await;
-    assert_eq!((calls(), calls()), (64, 0));
+    assert_eq!((calls(), calls()), (100, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn commands_of_a_person_cost_their_source_nothing() {
+    let commands = |allowance| {
+        let (gate, now) = (gate(1000, 64, 25), Instant::now());
+        let command = |_: &u32| {
+            let permit =
+                gate.acquire_from(ip(1), now).filter(|permit| (0..2).all(|_| permit.try_take_rate_token(ip(1), now)));
+            permit.map(|permit| permit.mark_authenticated(ip(1), Some("alice"), allowance, now)).is_some()
+        };
+        (0..5000).take_while(command).count()
+    };
+    // Their own rate is the limit, and after it the source's.
+    assert_eq!([Allowance::Machine, Allowance::Person].map(commands), [1 + 256 / 3, 1 + (4000 + 256) / 3 - 1]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -241,8 +256,8 @@ async fn proxied_node_is_known_by_its_own_address() {
     let at: IpAddr = "10.9.0.1".parse().unwrap();
     let proxy = gate.acquire_from(at, now).unwrap();
     assert!(!is_known(&gate, ip(5)));
-    proxy.mark_authenticated(ip(5), Some("node"), now);
-    proxy.mark_authenticated(at, Some("other"), now);
+    proxy.mark_authenticated(ip(5), Some("node"), Allowance::Machine, now);
+    proxy.mark_authenticated(at, Some("other"), Allowance::Machine, now);
     assert!(is_known(&gate, ip(5)));
     assert!(!is_known(&gate, ip(6)), "other clients of the proxy stay unknown");
     assert!(!lock(&gate.slots).known.contains_key(&Source::from_address(at)), "nor is the proxy");
@@ -252,8 +267,10 @@ async fn proxied_node_is_known_by_its_own_address() {
 async fn known_sources_per_node_are_bounded_oldest_evicted() {
     let gate = gate(2048, 64, 512);
     let now = Instant::now();
-    let prove =
-        |n: u32| gate.acquire_from(net(n), now).map(|permit| permit.mark_authenticated(net(n), Some("node"), now));
+    let prove = |n: u32| {
+        gate.acquire_from(net(n), now)
+            .map(|permit| permit.mark_authenticated(net(n), Some("node"), Allowance::Machine, now))
+    };
     let known =
         || (0..32).filter(|n| lock(&gate.slots).known.contains_key(&Source::from_address(net(*n)))).collect::<Vec<_>>();
     for n in [0, 1, 2, 3, 0, 4] {
@@ -261,7 +278,7 @@ async fn known_sources_per_node_are_bounded_oldest_evicted() {
     }
     assert_eq!(known(), [0, 2, 3, 4], "the one proven longest ago is forgotten");
     // It stays known if another identity also authenticated from it.
-    gate.acquire_from(net(2), now).unwrap().mark_authenticated(net(2), Some("other"), now);
+    gate.acquire_from(net(2), now).unwrap().mark_authenticated(net(2), Some("other"), Allowance::Machine, now);
     prove(5).unwrap();
     prove(6).unwrap();
     assert_eq!(known(), [0, 2, 4, 5, 6]);
@@ -279,7 +296,7 @@ async fn known_sources_per_node_are_bounded_oldest_evicted() {
     for n in 200..232 {
         for _ in 0..64 {
             let Some(permit) = gate.acquire_from(net(n), now) else { break };
-            permit.mark_authenticated(net(n), Some("node"), now);
+            permit.mark_authenticated(net(n), Some("node"), Allowance::Machine, now);
             permits.push(permit);
         }
     }
@@ -300,12 +317,13 @@ async fn authenticated_node_has_one_budget_across_sources() {
     let whose = |n: u32, name: Option<&str>| {
         let permit = gate.acquire_from(net(n), now).unwrap();
         if name.is_some() {
-            permit.mark_authenticated(net(n), name, now);
+            permit.mark_authenticated(net(n), name, Allowance::Machine, now);
         }
         let peer = Peer::Network(Arc::new(permit), net(n));
         (budget_account(&peer, Some(net(n))), peer)
     };
-    let all: Vec<_> = (0..CONNECTIONS_PER_PRINCIPAL).map(|n| whose(u32::try_from(n).unwrap(), Some("node"))).collect();
+    let all: Vec<_> =
+        (0..Allowance::Machine.connections()).map(|n| whose(u32::try_from(n).unwrap(), Some("node"))).collect();
     assert!(all.iter().all(|(one, _)| *one == all[0].0), "{all:?}");
     assert_ne!(whose(0, Some("other")).0, all[0].0, "another node of the source has its own");
     assert!(matches!(whose(14, None).0, BudgetAccount::Known(_)));
@@ -317,7 +335,8 @@ async fn authenticated_node_has_one_budget_across_sources() {
 async fn principals_are_bounded_and_expire() {
     let gate = gate(100, 64, 25);
     let proxy = gate.acquire_from("10.9.0.1".parse().unwrap(), Instant::now()).unwrap();
-    let prove = |n: u32| proxy.mark_authenticated(net(n), Some(&format!("node{n}")), Instant::now());
+    let prove =
+        |n: u32| proxy.mark_authenticated(net(n), Some(&format!("node{n}")), Allowance::Machine, Instant::now());
     let sizes = || {
         let slots = lock(&gate.slots);
         (slots.by_principal.len(), slots.known.len())
