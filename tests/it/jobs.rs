@@ -167,28 +167,28 @@ async fn returning_node_applies_stops_before_queued_jobs() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn oldest_results_lose_output_beyond_64_pending() {
+async fn no_output_is_lost_while_results_are_refused() {
     let (world, mut machine) = idle_node().await;
     world.set_fault_script(|coming| (coming.call == Endpoint::Results).then_some(Tamper::Busy));
     let drafts: Vec<_> = (1..=67).map(|number| world.exec(&alice(), &machine, 0, number)).collect();
     machine.run(MINUTE).await;
     world.clear_fault_script();
-    for (place, draft) in drafts.iter().enumerate() {
+    for draft in &drafts {
         let result = world.wait_for_result(&mut machine, draft).await;
-        assert_eq!(
-            (result.summary.end, result.output.omitted_bytes),
-            (JobEnd::Done, if place < 3 { 32 * 1024 } else { 0 })
-        );
+        assert_eq!((result.summary.end, result.output.omitted_bytes), (JobEnd::Done, 0));
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_full_queue_refuses_jobs_and_still_takes_a_stop() {
+async fn a_full_queue_delays_jobs_and_still_takes_a_stop() {
     let (world, mut machine) = idle_node().await;
     let drafts: Vec<_> = (1..=65).map(|number| world.exec(&alice(), &machine, 600, number)).collect();
-    world.run_until_state(&mut machine, &drafts[64], DraftState::Refused).await;
+    world.run_until_state(&mut machine, &drafts[63], DraftState::Queued).await;
+    machine.run(MINUTE).await;
+    world.run_until_state(&mut machine, &drafts[64], DraftState::Signed).await;
     stop(&world, &machine, &drafts[63], 99);
     assert_eq!(world.wait_for_result(&mut machine, &drafts[63]).await.summary.end, JobEnd::Stopped);
+    world.run_until_state(&mut machine, &drafts[64], DraftState::Queued).await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -311,7 +311,6 @@ impl<'a, R: Runner + JobRunner> JobsLoop<'a, R> {
             let last_too_old = outbox.ended.len().checked_sub(OUTPUTS_WAITING_MAX + 1);
             too_old = last_too_old.and_then(|last| outbox.ended.get(last.min(place)).copied());
         });
-        self.inbox.borrow_mut().dequeue_job(&self.shared.state, order).or_else(tolerate_write_error)?;
         too_old.map_or(Ok(()), |(_, order)| JobFiles::open_or_create(self.root)?.drop_output(order))
     }
 }

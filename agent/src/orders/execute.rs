@@ -54,8 +54,8 @@ pub enum OrderError {
     /// The node's name is not one of those in the order.
     #[error("the order is for {0}, but this node has been renamed")]
     OtherNode(Hostname),
-    /// Too many jobs are queued.
-    #[error("this node's job queue is full; wait for jobs to end or stop some, then sign a new order")]
+    /// Too many jobs are queued. This is no refusal: the controller sends the order again.
+    #[error("this node's job queue is full")]
     QueueFull,
 }
 

@@ -176,19 +176,10 @@ impl OrderInbox {
         }
     }
 
-    /// Records that this report was acknowledged.
-    ///
-    /// # Errors
-    /// [`StateError`]; the outcome is then reported again.
-    pub fn acknowledge_report(&mut self, state: &StateDir, report: &OrdersReport) -> Result<(), StateError> {
+    /// Notes that this report was acknowledged. That needs no write: after a restart, an outcome is reported once more.
+    pub fn acknowledge_report(&mut self, report: &OrdersReport) {
         self.unreported.retain(|outcome| !report.outcomes.contains(outcome));
-        let next = self.record.as_ref().and_then(|record| record.without_outcomes(&report.outcomes));
-        if self.is_record_unsaved {
-            // Otherwise a full disk would have the outcomes repeated in every heartbeat.
-            self.record = next.or_else(|| self.record.take());
-            return Ok(());
-        }
-        next.map_or(Ok(()), |next| self.persist_record(state, next))
+        self.record.iter_mut().for_each(|record| record.drop_outcomes(&report.outcomes));
     }
 
     /// Takes the bundle and roster from an enrollment answer. The identity has already stored the bundle.
@@ -325,6 +316,7 @@ impl OrderInbox {
                 self.has_news = true;
                 tracing::info!("order {} accepted", signed.id().verification_code());
             }
+            Err(RefusedOrder { why: OrderError::QueueFull, .. }) => {}
             Err(RefusedOrder { why, next }) => {
                 if let OrderError::Refused(OrderRefusal::AwaitingTime { issued_at, now }) = why {
                     if issued_at.since(now) <= ROUNDING {
@@ -409,8 +401,10 @@ impl OrderInbox {
         let Ok(checker) = self.check_context(record, &policy, hostname, since_boot) else { return Clearance::Later };
         let Some(signed) = record.open_job_order(order) else { return Clearance::Later };
         match signed.verify(&checker) {
-            // The memory is checked last, and has contained this order since it was queued.
-            Ok(_) | Err(OrderRefusal::AlreadyDone | OrderRefusal::AlreadyInForce) => Clearance::Granted,
+            // The memory is checked last, and has covered this order since it was queued.
+            Ok(_) | Err(OrderRefusal::AlreadyDone | OrderRefusal::AlreadyInForce | OrderRefusal::BeforeMemory(_)) => {
+                Clearance::Granted
+            }
             Err(
                 OrderRefusal::NoFreshness
                 | OrderRefusal::AwaitingTime { .. }
@@ -431,6 +425,12 @@ impl OrderInbox {
     pub fn dequeue_job(&mut self, state: &StateDir, order: OrderId) -> Result<(), StateError> {
         let next = self.record.as_ref().and_then(|record| record.without_job(order));
         next.map_or(Ok(()), |next| self.persist_record(state, next))
+    }
+
+    /// Returns whether another job must wait at the controller.
+    #[must_use]
+    pub fn is_job_queue_full(&self) -> bool {
+        self.record.as_ref().is_some_and(OrderRecord::is_job_queue_full)
     }
 
     /// Returns whether jobs are queued while the worker time is unknown.

@@ -32,8 +32,8 @@ pub const WRITE_HINT: &str =
 const QUEUE_MAX: usize = 64;
 /// Bytes of the file that only revocations may use, so that they always fit.
 pub(crate) const REVOCATION_ROOM: usize = REVOCATIONS_MAX * 512;
-/// The format until the first cancellation, so that a node can return to an agent that does not know that kind.
-const FORMAT_WITHOUT_CANCELLATIONS: u64 = 4;
+/// The format for as long as the memory fits it, so that a node can return to the agent that it had before.
+const FORMER_FORMAT: u64 = 4;
 /// How long a stop is remembered: twice the maximum lifetime of an order.
 const STOP_RETENTION: Duration = ORDER_LIFETIME_MAX.saturating_mul(2);
 
@@ -206,7 +206,7 @@ impl OrderRecord {
 
     const fn new(memory: OrderMemory, lost_at: Option<UnixTime>) -> Self {
         Self {
-            schema_version: FORMAT_WITHOUT_CANCELLATIONS,
+            schema_version: FORMER_FORMAT,
             memory,
             lost_at,
             is_loss_undated: false,
@@ -282,16 +282,16 @@ impl OrderRecord {
         let mut next = self.clone();
         let order = next.memory.record_for_execution(verified)?;
         let change = order.dated_change();
-        if order.head().kind == OrderKind::Cancel {
-            next.schema_version = StateFile::Orders.newest_format();
-        }
+        next.raise_format_if_needed();
         let plan = plan(order.body()).and_then(|plan| match plan {
-            OrderPlan::Job if self.jobs.len() >= QUEUE_MAX => Err(OrderError::QueueFull),
+            OrderPlan::Job if self.is_job_queue_full() => Err(OrderError::QueueFull),
             plan => Ok(plan),
         });
         match plan {
-            // A state that is not put in force is not remembered, so that it can be sent again.
-            Err(why) if change.is_some() => return Err(RefusedOrder { why, next: None }),
+            // These are not remembered, so that they can be sent again.
+            Err(why) if change.is_some() || matches!(why, OrderError::QueueFull) => {
+                return Err(RefusedOrder { why, next: None });
+            }
             Err(why) => {
                 next.memory.mark_refused(order.id(), order.head(), why.code());
                 return Err(RefusedOrder { why, next: Some(Box::new(next.require_within_size_limit()?)) });
@@ -329,7 +329,7 @@ impl OrderRecord {
 
     /// Gives each key of version 0.3's whole sets its own entry in the log, older than any dated order.
     fn into_present_format(mut self) -> Self {
-        self.schema_version = self.schema_version.max(FORMAT_WITHOUT_CANCELLATIONS);
+        self.schema_version = self.schema_version.max(FORMER_FORMAT);
         for id in self.memory.take_revision_orders() {
             let Some(Body::SshKey(set)) = self.states.iter().find(|order| order.id() == id).and_then(verified_body)
             else {
@@ -379,7 +379,15 @@ impl OrderRecord {
     /// # Errors
     /// [`OrderRefusal::MemoryFull`] if it does not fit.
     pub fn with_memory(&self, memory: OrderMemory) -> Result<Self, OrderRefusal> {
-        Self { memory, ..self.clone() }.require_within_size_limit()
+        let mut next = Self { memory, ..self.clone() };
+        next.raise_format_if_needed();
+        next.require_within_size_limit()
+    }
+
+    fn raise_format_if_needed(&mut self) {
+        if self.memory.needs_newest_format() {
+            self.schema_version = StateFile::Orders.newest_format();
+        }
     }
 
     /// Returns the record if the next start can read it. An oversized file counts as damaged, and all orders would be
@@ -389,12 +397,9 @@ impl OrderRecord {
         if length > NODE_ORDERS_MAX - REVOCATION_ROOM { Err(OrderRefusal::MemoryFull) } else { Ok(self) }
     }
 
-    /// Returns the record without these reported outcomes, or `None` if nothing changes.
-    #[must_use]
-    pub fn without_outcomes(&self, outcomes: &[NodeOutcome]) -> Option<Self> {
-        let mut next = self.clone();
-        next.unreported.retain(|outcome| !outcomes.contains(outcome));
-        (next.unreported.len() < self.unreported.len()).then_some(next)
+    /// Drops the outcomes that have been reported.
+    pub fn drop_outcomes(&mut self, reported: &[NodeOutcome]) {
+        self.unreported.retain(|outcome| !reported.contains(outcome));
     }
 
     /// Returns the outcomes that have not been reported yet.
@@ -423,6 +428,12 @@ impl OrderRecord {
     #[must_use]
     pub fn open_job_orders(&self) -> &[SignedOrder] {
         &self.jobs
+    }
+
+    /// Returns whether another job must wait at the controller.
+    #[must_use]
+    pub const fn is_job_queue_full(&self) -> bool {
+        self.jobs.len() >= QUEUE_MAX
     }
 
     /// Returns the order of a queued or running job.

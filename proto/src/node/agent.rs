@@ -132,6 +132,8 @@ pub fn heartbeat_extensions(version: &str, rules: &OrderPolicy) -> Extensions {
 
 /// The member of a heartbeat's `extensions` that is present while the node's policy cannot be used.
 pub const INVALID_POLICY: &str = "policy.invalid";
+/// The member of a heartbeat's `extensions` that is present while the node has no room for another job.
+pub const QUEUE_FULL: &str = "queue.full";
 
 /// Adds the node's open jobs to a heartbeat's `extensions`.
 #[must_use]
@@ -182,6 +184,12 @@ impl SupportedKinds {
     pub fn from_features(features: &Features) -> Self {
         let named = features.names().filter_map(|name| OrderKind::from_name(name.as_str()));
         Self(named.fold(0, |bits, kind| bits | kind_bit(kind)))
+    }
+
+    /// Returns those that are not jobs.
+    #[must_use]
+    pub fn without_jobs(self) -> Self {
+        Self(OrderKind::ALL.iter().filter(|kind| kind.is_job()).fold(self.0, |bits, kind| bits & !kind_bit(*kind)))
     }
 
     /// Returns whether this kind is supported.

@@ -91,7 +91,7 @@ impl SignedOrder {
         {
             return Err(OrderRefusal::NameDiffers { signed: signed.clone(), found: context.hostname.clone() });
         }
-        context.memory.check_replay_and_capacity(self.id(), &head, &body, now)?;
+        context.memory.check_replay_and_capacity(self.id(), &head, &body)?;
         Ok(VerifiedOrder { id: self.id(), head, body, signers, now })
     }
 

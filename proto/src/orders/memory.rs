@@ -2,7 +2,11 @@
 //!
 //! The executor keeps the memory in a file and stores it before executing an order, so a crash in between loses the
 //! order but never repeats it. The floor is the latest time confirmed by an owner's signature; the time for orders
-//! never falls below it, and only entries that expired before it are forgotten.
+//! never falls below it, and entries that expired before it are forgotten.
+//!
+//! The memory does not run out. When it is full it forgets the oldest order, and refuses every order that old.
+
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -20,8 +24,8 @@ use crate::base::limits::{ORDER_MEMORY_MAX, ORDER_NONCES_MAX};
 use crate::base::time::UnixTime;
 use crate::owners::owner::OwnerId;
 
-/// Capacity that jobs cannot use, so that scripts can never block a stop or a removal.
-const RESERVED_NONCES: usize = 64;
+/// The first nonces get no date, and stay until they expire. So only a busy node needs the format that has dates.
+const UNDATED_NONCES_MAX: usize = 256;
 
 /// A remembered order, ready to execute. Only [`OrderMemory::record_for_execution`] creates one.
 #[derive(Debug)]
@@ -92,6 +96,8 @@ pub struct OrderMemory {
 struct UsedNonce {
     nonce: Nonce,
     until: UnixTime,
+    /// The order's date. Without it, the entry cannot be forgotten early.
+    at: Option<UnixTime>,
     /// Why it was permanently refused.
     refused: Option<OrderCode>,
     /// The refused order. Another owner's order with the same nonce is distinct, so an owner cannot cancel a jointly
@@ -161,31 +167,29 @@ impl OrderMemory {
         self.log.forget_until(now);
     }
 
-    /// Checks that the order is new, and that it fits once entries that expired before `now` are dropped.
+    /// Returns whether it has what version 0.4 cannot read.
+    #[must_use]
+    pub fn needs_newest_format(&self) -> bool {
+        self.nonces.iter().any(|used| used.at.is_some())
+            || self.log.changes().iter().any(|change| change.kind == OrderKind::Cancel)
+    }
+
+    /// Checks that the order is new, and that a state fits.
     ///
     /// # Errors
-    /// If it is not new, or the memory is full.
+    /// If it is not new, or too many states are in force.
     pub(super) fn check_replay_and_capacity(
         &self,
         id: OrderId,
         head: &OrderHead,
         body: &Body,
-        now: UnixTime,
     ) -> Result<(), OrderRefusal> {
         match &head.terms {
-            Terms::Once { nonce, .. } => {
-                let used = self.nonces.iter().find(|used| used.applies_to(nonce, id));
-                let reserved = if head.kind.is_job() { RESERVED_NONCES } else { 0 };
-                if head.issued_at < self.begun_at {
-                    Err(OrderRefusal::BeforeMemory(self.begun_at))
-                } else if let Some(used) = used {
-                    Err(used.refused.map_or(OrderRefusal::AlreadyDone, OrderRefusal::RefusedBefore))
-                } else if self.nonces.iter().filter(|used| used.until >= now).count() + reserved >= ORDER_NONCES_MAX {
-                    Err(OrderRefusal::MemoryFull)
-                } else {
-                    Ok(())
-                }
-            }
+            Terms::Once { nonce, .. } => match self.nonces.iter().find(|used| used.applies_to(nonce, id)) {
+                Some(used) => Err(used.refused.map_or(OrderRefusal::AlreadyDone, OrderRefusal::RefusedBefore)),
+                None if head.issued_at < self.begun_at => Err(OrderRefusal::BeforeMemory(self.begun_at)),
+                None => Ok(()),
+            },
             Terms::State => {
                 dated_change(id, head, body).map_or(Err(OrderRefusal::WholeSet), |new| self.log.check(&new))
             }
@@ -201,7 +205,7 @@ impl OrderMemory {
         let VerifiedOrder { id, head, body, signers, now } = verified;
         // Another order may have been remembered since this one was checked.
         let now = now.max(self.floor);
-        self.check_replay_and_capacity(id, &head, &body, now)?;
+        self.check_replay_and_capacity(id, &head, &body)?;
         match &head.terms {
             Terms::Once { not_after, .. } if *not_after < now => {
                 return Err(OrderRefusal::Expired { not_after: *not_after, now });
@@ -212,7 +216,15 @@ impl OrderMemory {
                 self.floor = now;
                 let floor = self.floor;
                 self.nonces.retain(|used| used.until >= floor);
-                self.nonces.push(UsedNonce { nonce: nonce.clone(), until: *not_after, refused: None, order_id: None });
+                self.make_room_for_nonce();
+                let at = (self.nonces.len() >= UNDATED_NONCES_MAX).then_some(head.issued_at);
+                self.nonces.push(UsedNonce {
+                    nonce: nonce.clone(),
+                    until: *not_after,
+                    at,
+                    refused: None,
+                    order_id: None,
+                });
             }
             Terms::State | Terms::Revision { .. } => {
                 let change = dated_change(id, &head, &body).ok_or(OrderRefusal::WholeSet)?;
@@ -224,6 +236,14 @@ impl OrderMemory {
             }
         }
         Ok(Order { id, head, body, signers })
+    }
+
+    fn make_room_for_nonce(&mut self) {
+        let dated = || self.nonces.iter().enumerate().filter_map(|(place, used)| Some((used.at?, place)));
+        if let Some((at, place)) = dated().min().filter(|_| dated().count() >= ORDER_NONCES_MAX) {
+            self.begun_at = self.begun_at.max(at.plus(Duration::from_secs(1)));
+            self.nonces.remove(place);
+        }
     }
 
     /// Marks a remembered order as refused after all, so that a resubmission gets the same refusal whatever the

@@ -87,7 +87,7 @@ codes! {
     /// The name that the owner saw is not this node's.
     NameDiffers = "name_differs", "check the node's current name, then draft the order again";
     /// It is older than what the order memory still covers, or it was undelivered in a restored backup.
-    BeforeMemory = "before_memory", "it may have been carried out before a restore or a loss of records; check that, then draft and sign it again";
+    BeforeMemory = "before_memory", "it may have been carried out before a restore, a loss of records or a thousand later orders; check that, then draft and sign it again";
     /// It has already been executed.
     AlreadyDone = "already_done", "no action needed: it was already carried out; to repeat it, draft a new order";
     /// It is already in force.
@@ -101,7 +101,7 @@ codes! {
     /// A revocation lost to an order that was signed after it.
     LaterGrant = "later_grant", "check who granted it again (luciactl keys list), then revoke it again";
     /// The order memory is full.
-    MemoryFull = "memory_full", "revoke unused SSH keys on that node, or wait until orders from the last 24 h have expired; then give the order again";
+    MemoryFull = "memory_full", "revoke unused SSH keys on that node, then give the order again";
     /// The order is valid but conflicts with local state, such as a name in use or a removed node.
     NotPossible = "not_possible", "find the reason in the log of the node or worker that refused it, resolve that, then draft and sign a new \
          order";

@@ -149,7 +149,7 @@ impl InboxFixture {
 
     fn acknowledge_report(&mut self) {
         let report = self.next_report();
-        self.inbox.acknowledge_report(&self.state, &report).unwrap();
+        self.inbox.acknowledge_report(&report);
     }
 
     /// Restarts the daemon within the same boot.

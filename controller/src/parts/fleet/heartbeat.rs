@@ -52,7 +52,7 @@ pub(crate) struct HeartbeatCaller {
     /// The start that asks for a worker time, if one does.
     pub(crate) querying_start: Option<StartId>,
     pub(crate) kind: CallerKind,
-    /// The kinds of order that its agent carries out.
+    /// The kinds of order that its agent can take now.
     pub(crate) supported_kinds: SupportedKinds,
     /// Whether the worker may put its labels in its answer.
     pub(crate) takes_labels: bool,
@@ -148,7 +148,10 @@ impl Fleet {
         let orders = heartbeat.orders.clone().filter(|_| !is_late);
         let querying_start =
             orders.as_ref().and_then(|report| report.freshness.as_ref()).and_then(|_| heartbeat.start_id.clone());
-        let supported_kinds = SupportedKinds::from_features(&heartbeat.features);
+        let mut supported_kinds = SupportedKinds::from_features(&heartbeat.features);
+        if heartbeat.extensions.get(lucia_proto::node::agent::QUEUE_FULL).is_some() {
+            supported_kinds = supported_kinds.without_jobs();
+        }
         let states_digest = heartbeat.extensions.get(STATES).and_then(|digest| digest.parse().ok());
         let caller = HeartbeatCaller { querying_start, kind: caller, supported_kinds, takes_labels, states_digest };
         let accepted = AcceptedHeartbeat { reply, orders, caller, at: now };

@@ -64,13 +64,12 @@ fn service_must_be_a_valid_non_agent_unit() {
 }
 
 #[test]
-fn scripts_leave_memory_capacity_for_a_stop() {
+fn full_memory_of_version_0_4_takes_further_jobs() {
     let world = world();
     let mut memory = json!(world.memory);
     memory["nonces"] =
-        vec![json!({"nonce": crate::base::challenge::Nonce::from_bytes(&[1; 32]), "until": NOW}); 960].into();
+        vec![json!({"nonce": crate::base::challenge::Nonce::from_bytes(&[1; 32]), "until": NOW}); 1024].into();
     let memory = serde_json::from_value(memory).unwrap();
     let by = CheckContext { memory: &memory, ..world.check_context(OrderKind::Exec) };
-    assert_refused(&world.order(OrderKind::Exec), &by, OrderCode::MemoryFull);
-    assert!(world.order(OrderKind::ExecStop).verify(&by).is_ok());
+    assert!(world.order(OrderKind::Exec).verify(&by).is_ok());
 }

@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::base::challenge::Nonce;
-use crate::base::digest::Digest;
 use crate::base::limits::{ORDER_LIFETIME_MAX, ORDER_NONCES_MAX};
 use crate::base::time::UnixTime;
 use crate::owners::freshness::WorkerTime;
@@ -188,30 +187,33 @@ fn reset_memory_refuses_earlier_orders() {
 }
 
 #[test]
-fn memory_is_bounded_and_drops_expired_entries() {
+fn memory_never_fills_and_allows_no_replay() {
     let mut world = world();
-    // Filled directly, since a thousand signatures would add nothing to the test.
-    let text = String::from_utf8(world.memory.to_bytes().unwrap()).unwrap();
-    let until = NOW.plus(SECOND);
-    let nonces: Vec<_> = (0..ORDER_NONCES_MAX)
-        .map(|at| {
-            let of = Digest::of(&at.to_be_bytes());
-            let refused = format!(r#""refused":"second_owner_needed","intent":"{of}""#);
-            format!(r#"{{"nonce":"{}","until":"{until}",{refused}}}"#, nonce(at))
-        })
-        .collect();
-    let text = text.replace("\"nonces\":[]", &format!("\"nonces\":[{}]", nonces.join(",")));
-    assert!(text.len() < crate::base::limits::ORDER_MEMORY_MAX, "{}", text.len());
-    world.memory = OrderMemory::from_bytes(text.as_bytes()).unwrap();
-    assert_refused(&one_shot_order(&world, 5000, NOW), &world.check_context(KIND), OrderCode::MemoryFull);
-    world.time = worker_time(until);
-    assert_refused(&one_shot_order(&world, 5000, NOW), &world.check_context(KIND), OrderCode::MemoryFull);
-    world.time = worker_time(until.plus(SECOND));
-    let order = one_shot_order(&world, 5000, NOW);
+    let mut orders = Vec::new();
+    for number in 0..2 * ORDER_NONCES_MAX {
+        let now = NOW.plus(SECOND * u32::try_from(number / 20).unwrap());
+        world.time = worker_time(now);
+        // Owners' clocks differ a little.
+        let order = one_shot_order(&world, number, now.minus(SECOND * u32::try_from(number % 3).unwrap()).max(NOW));
+        let accepted = accept(&mut world, &order).unwrap();
+        if number % 2 == 0 {
+            world.memory.mark_refused(accepted.id(), accepted.head(), OrderCode::KindForbidden);
+        }
+        assert_eq!(world.memory.needs_newest_format(), number >= 256);
+        orders.push(order);
+    }
+    let full = world.memory.to_bytes().unwrap();
+    world.memory = OrderMemory::from_bytes(&full).unwrap();
+    let codes = Vec::from_iter(orders.iter().map(|order| accept(&mut world, order).unwrap_err().code()));
+    let forgotten = codes.iter().filter(|code| **code == OrderCode::BeforeMemory).count();
+    assert_eq!(forgotten, ORDER_NONCES_MAX - 256);
+    assert_eq!(codes[codes.len() - 2..], [OrderCode::KindForbidden, OrderCode::AlreadyDone]);
+
+    let later = NOW.plus(2 * ORDER_LIFETIME_MAX);
+    world.time = worker_time(later);
+    let order = one_shot_order(&world, 5000, later);
     assert!(accept(&mut world, &order).is_ok());
-    let now = world.memory.to_bytes().unwrap();
-    // Expired entries are forgotten.
-    assert!(now.len() + ORDER_NONCES_MAX * 50 < text.len());
+    assert!(world.memory.to_bytes().unwrap().len() < 1024, "expired entries are forgotten");
 }
 
 #[test]

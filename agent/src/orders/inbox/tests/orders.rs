@@ -362,13 +362,17 @@ fn outcome_is_reported_until_acknowledged_across_restarts() {
     assert_eq!(fixture.outcome(&orders[0]), None);
     let before = fixture.state_files();
     fixture.acknowledge_report();
+    assert_eq!(fixture.state_files(), before);
+    // The next order's write has it.
+    fixture.refresh_worker_time();
+    fixture.deliver(&fixture.grant(30));
     fixture.restart();
-    assert_eq!((fixture.outcome(&orders[0]), fixture.state_files() == before), (None, true));
+    assert_eq!(fixture.outcome(&orders[0]), None);
     // Only the most recent ones that fit are kept.
     fixture.refresh_worker_time();
     orders.iter().skip(1).for_each(|order| assert_eq!(fixture.deliver(order), Some(None)));
     assert_eq!(fixture.next_report().outcomes.len(), OUTCOMES_MAX);
-    assert_eq!(fixture.status().orders.len(), 10);
+    assert_eq!(fixture.status().orders.len(), 11);
 }
 
 /// With a lost file, earlier orders may be older than those that were in force.
@@ -419,4 +423,24 @@ fn tampered_order_on_disk_grants_no_keys() {
     fixture.state.replace(StateFile::Orders, text.replace(&line, &other).as_bytes()).unwrap();
     fixture.restart();
     assert!(fixture.accounts().is_empty() && fixture.inbox.ordered_ssh_keys().is_partial);
+}
+
+#[test]
+fn job_beyond_a_full_queue_waits_for_room() {
+    let mut fixture = InboxFixture::ready();
+    let job = |number| {
+        let mut head = fixture.world.head(OrderKind::Exec);
+        if let Terms::Once { nonce, .. } = &mut head.terms {
+            *nonce = Nonce::from_bytes(&[number; 32]);
+        }
+        fixture.sign(head, &fixture.world.body(OrderKind::Exec))
+    };
+    let (queued, late) = (Vec::from_iter((0..64).map(job)), job(64));
+    for order in &queued {
+        assert!(!fixture.inbox.is_job_queue_full());
+        assert_eq!(fixture.deliver(order), Some(None));
+    }
+    assert_eq!((fixture.deliver(&late), fixture.inbox.is_job_queue_full()), (None, true));
+    fixture.inbox.dequeue_job(&fixture.state, queued[0].id()).unwrap();
+    assert_eq!(fixture.deliver(&late), Some(None));
 }

@@ -48,7 +48,7 @@ impl JobFixture {
         is_rung.then(|| self.world.parts.jobs.take_reply_if_ready(call)).flatten()
     }
 
-    fn is_woken_at_once(&self) -> bool {
+    pub(super) fn is_woken_at_once(&self) -> bool {
         self.world.parts.jobs.take_reply_if_ready(&self.open_poll_as(1).unwrap()).is_some_and(|reply| reply.wake)
     }
 }
@@ -300,4 +300,24 @@ fn script_is_withheld_until_its_stop_is_accepted() {
             refused == Some(OrderCode::KindForbidden)
         );
     }
+}
+
+#[test]
+fn queued_orders_follow_each_other_during_progress() {
+    let story = JobFixture::new();
+    let orders = [(); 3].map(|()| story.order(OrderKind::Exec));
+    assert_eq!((story.beat(&[]), story.is_woken_at_once()), (Some(orders[0]), true));
+    assert_eq!((story.beat(&[]), story.is_woken_at_once()), (Some(orders[0]), false));
+    assert_eq!((story.beat(&[(orders[0], None)]), story.is_woken_at_once()), (Some(orders[1]), true));
+}
+
+#[test]
+fn node_with_a_full_queue_gets_only_other_kinds() {
+    let story = JobFixture::new();
+    let (job, key) = (story.order(OrderKind::Exec), story.order(OrderKind::SshKey));
+    let features = json::to_string(&supported_features()).unwrap();
+    let more = format!(r#","startId":"{}","features":{features},"extensions":{{"queue.full":"1"}}"#, start(1));
+    let reply = send_heartbeat(&story.world, &story.node, &up_to_date_report(&story.fleet), &more);
+    assert_eq!(reply.orders.unwrap().order.unwrap().id(), key);
+    assert_eq!(story.beat(&[]), Some(job));
 }

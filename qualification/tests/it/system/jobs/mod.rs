@@ -5,6 +5,7 @@ mod findings;
 mod keys;
 mod kills;
 mod logs;
+mod loops;
 mod owner;
 mod real_servers;
 mod restarts;
