@@ -1,5 +1,5 @@
 // Checking and installing updates.
-import { call } from './call.js';
+import { call, look } from './call.js';
 import { refresh } from './refresh.js';
 import { by, openDialog, showNotice } from './notice.js';
 
@@ -20,17 +20,48 @@ export async function draftRollout(kind, nodes, body) {
 
 const rows = (css = '') => [...document.querySelectorAll(`tr[data-node]${css}`)];
 const idOf = (row) => row.dataset.node;
-const showChosenCount = () => { by('chosen').textContent = `${rows(':has(:checked)').length || 'none'} selected`; };
+// The chosen rows by id. In a paged list, some are not on this page.
+const choice = new Map();
+const isPaged = () => Boolean(document.querySelector('[data-paged]'));
 
-function choose(isChosen) {
-  for (const row of rows()) row.querySelector('input').checked = isChosen(row);
-  showChosenCount();
+function showChoice() {
+  if (!by('chosen')) return;
+  for (const row of rows()) row.querySelector('input').checked = choice.has(idOf(row));
+  by('chosen').textContent = `${selected().length || 'none'} selected`;
 }
 
+function choose(chosenRows) {
+  choice.clear();
+  for (const row of chosenRows) choice.set(idOf(row), row.cloneNode(true));
+  showChoice();
+}
+
+const selected = () => (isPaged() ? [...choice.values()] : rows(':has(:checked)'));
+
 function chosen(otherwise = []) {
-  const found = rows(':has(:checked)');
+  const found = selected();
   if (found.length === 0) found.push(...otherwise);
   if (found.length === 0) throw new Error('Select at least one node.');
+  return found;
+}
+
+const queryWith = (changes) => `?${new URLSearchParams({ ...Object.fromEntries(new URLSearchParams(location.search)), ...changes })}`;
+
+async function showPage(changes) {
+  history.replaceState(null, '', queryWith(changes));
+  await refresh();
+  showChoice();
+}
+
+// Returns the rows of every page that match this filter.
+async function fetchRows(q) {
+  const found = [];
+  for (let page = 1, count = 1; found.length < count && page <= 50; page += 1) {
+    const next = await look(`/updates${queryWith({ q, page, rows: 500 })}`);
+    if (!next) throw new Error('The list could not be read. Try again.');
+    found.push(...next.querySelectorAll('tr[data-node]'));
+    ({ count } = next.querySelector('[data-count]').dataset);
+  }
   return found;
 }
 
@@ -53,20 +84,33 @@ async function check(nodes, button) {
 }
 
 export const ACTS = {
-  start: (part) => {
+  start: async (part) => {
+    if (isPaged()) {
+      by('list-filter').value = new URLSearchParams(location.search).get('q') ?? '';
+      by('list-filter').addEventListener('input', () => showPage({ q: by('list-filter').value, page: 1 }));
+    }
     if (!by('install-form')) return;
-    part.addEventListener('change', showChosenCount);
+    document.addEventListener('lucia-refreshed', showChoice);
+    part.addEventListener('change', ({ target }) => {
+      const row = target.closest('tr[data-node]');
+      if (row && target.checked) choice.set(idOf(row), row.cloneNode(true));
+      else if (row) choice.delete(idOf(row));
+      showChoice();
+    });
     const given = new URLSearchParams(location.hash.slice(1));
     const nodes = given.get('nodes')?.split(',');
     for (const field of by('install-form').elements) {
       if (given.has(field.id)) Object.assign(field, { value: given.get(field.id), checked: given.get(field.id) === 'true' });
     }
-    choose((row) => Boolean(nodes?.includes(idOf(row)) ?? row.querySelector(':checked')));
+    const all = nodes && isPaged() ? await fetchRows('') : rows();
+    choose(all.filter((row) => nodes?.includes(idOf(row)) ?? row.querySelector(':checked')));
     if (nodes) plan();
   },
   plan,
-  'choose-shown': () => choose((row) => !row.hidden),
-  'choose-none': () => choose(() => false),
+  'choose-shown': () => choose(rows(':not([hidden])')),
+  'choose-matching': async () => choose(await fetchRows(by('list-filter').value)),
+  'choose-none': () => choose([]),
+  'turn-page': ({ dataset }) => showPage({ page: dataset.number }),
   'check-one': async (button) => {
     await check([[button.closest('[data-id]').dataset.id, document.querySelector('h1').textContent]], button);
     for (const seconds of [3, 10, 30]) setTimeout(refresh, seconds * 1000);

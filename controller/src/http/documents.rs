@@ -108,6 +108,10 @@ impl PageRequest {
         value.and_then(|value| value.parse().ok()).map(Some).ok_or_else(not_found)
     }
 
+    fn server_query(&self) -> Result<Option<ServerQuery>, Refusal> {
+        self.target.query.as_deref().map(|text| ServerQuery::parse(text).ok_or_else(not_found)).transpose()
+    }
+
     fn search_acts(&self, parts: &Parts, limit: usize) -> Result<(ListFilter, ActsView), Refusal> {
         let filter = ListFilter::parse(&AUDIT_LIST, self.target.query.as_deref()).ok_or_else(invalid_filter_refusal)?;
         let before = filter.cursor().map_or(Ok(u64::MAX), str::parse).map_err(|_| invalid_filter_refusal())?;
@@ -164,8 +168,7 @@ impl PageRequest {
         };
         match self.page {
             Page::Servers => {
-                let query = self.target.query.as_deref().map(|text| ServerQuery::parse(text).ok_or_else(not_found));
-                let query = query.transpose()?;
+                let query = self.server_query()?;
                 render(
                     &ServersPage::new(frame("Servers"), &parts.onboarding_view(), &parts.server_rows())
                         .with_failover(parts.failover.view_and_findings())
@@ -252,8 +255,13 @@ impl PageRequest {
                 let roster = roster.as_deref().map(VerifiedRoster::roster);
                 let names = parts.fleet.hostnames_including_removed();
                 let facts = OrderFacts { line: &line, read: &read, roster, names: &names };
-                let (frame, only) = (frame(&format!("Order {code}")), self.parse_query_param::<NodeId>("node")?);
+                let page = self.parse_query_param("page").ok().flatten();
+                let (frame, only) = (
+                    frame(&format!("Order {code}")),
+                    if page.is_some() { None } else { self.parse_query_param::<NodeId>("node")? },
+                );
                 let job = line.kind.is_job().then(|| load_job_facts(parts, &frame, code, only.as_ref())).transpose()?;
+                let job = job.map(|job| job.with_page(page));
                 let is_removal = read.body().effect().removes_identity() || line.kind == OrderKind::Dismiss;
                 let removed = read.head().nodes.first().filter(|_| is_removal);
                 let remains =
@@ -276,6 +284,7 @@ impl PageRequest {
                     by_package: &parts.fleet.pending_packages(),
                     labels: &parts.labels.all().nodes.into_iter().map(|node| (node.node_id, node.labels)).collect(),
                     orders: &orders,
+                    query: self.server_query()?,
                 })
             }
             Page::Alerts => render(&AlertsPage {

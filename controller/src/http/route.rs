@@ -98,6 +98,7 @@ impl Route {
                         | Page::Passkeys
                         | Page::Server
                         | Page::Servers
+                        | Page::Updates
                 )
             }
             Self::Node(_) | Self::People(_) => !self.accepted_query_params().is_empty(),

@@ -1,6 +1,7 @@
 //! Running scripts and restarting: the forms, the saved scripts, and a job's progress on its order's page.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroUsize;
 
 use askama::Template;
 use lucia_people::api::agents::AgentLine;
@@ -9,7 +10,7 @@ use lucia_people::api::jobs::{NodeProgress, ProgressView, WaitReason};
 use lucia_people::api::labels::Labels;
 use lucia_people::api::order_state::NodeStage;
 use lucia_people::api::scripts::ScriptLine;
-use lucia_people::api::waves::{RolloutView, WaveState, WaveView};
+use lucia_people::api::waves::{RolloutView, WAVES_MAX, WaveState, WaveView};
 use lucia_people::text::display::actor_display_name;
 use lucia_people::text::update_text::{UpdateSections, install_result_sections};
 use lucia_proto::base::ids::NodeId;
@@ -22,6 +23,7 @@ use lucia_proto::node::output::JobOutput;
 use lucia_proto::node::updates::UpdatesResult;
 use lucia_proto::orders::{OrderId, OrderKind};
 
+use super::paging::{DEFAULT_PAGE_ROWS, PagePosition, select_page};
 use super::words::space_separated_labels;
 use super::{PageContext, Tone};
 
@@ -97,6 +99,7 @@ pub(crate) struct JobFacts {
     pub(super) rollout: Option<RolloutView>,
     /// Obstacles on nodes that have not accepted the order.
     warnings: BTreeMap<NodeId, String>,
+    page: NonZeroUsize,
 }
 
 impl JobFacts {
@@ -139,11 +142,24 @@ impl JobFacts {
             outputs,
             changes,
             rollout: None,
+            page: NonZeroUsize::MIN,
         }
     }
 
     pub(crate) fn with_rollout(self, rollout: Option<RolloutView>) -> Self {
         Self { rollout: rollout.filter(|rollout| rollout.waves.len() > 1), ..self }
+    }
+
+    pub(crate) fn with_page(self, page: Option<NonZeroUsize>) -> Self {
+        Self { page: page.unwrap_or(self.page), ..self }
+    }
+
+    /// The waves in the table: of very many, those around the first that has not started.
+    pub(super) fn listed_waves(&self) -> &[ProgressView] {
+        let all = self.rollout.as_ref().map_or(&[][..], |rollout| &rollout.waves);
+        let next = all.iter().position(|wave| !wave.has_wave_state(WaveState::Started)).unwrap_or(all.len());
+        let end = (next + WAVES_MAX / 2).max(WAVES_MAX).min(all.len());
+        all.get(end.saturating_sub(WAVES_MAX)..end).unwrap_or_default()
     }
 
     pub(super) fn next_unstarted_wave(&self) -> Option<&WaveView> {
@@ -178,8 +194,8 @@ impl JobFacts {
         self.progress.nodes.iter().filter_map(|node| Some(node.retry.as_ref()?.code.as_str())).collect()
     }
 
-    /// Failed nodes come first, and nodes with equal output are next to each other.
-    pub(super) fn node_rows(&self) -> Vec<JobNodeRow<'_>> {
+    /// One page of the nodes. Failed ones come first, and those with equal output are next to each other.
+    pub(super) fn node_rows(&self) -> (Vec<JobNodeRow<'_>>, PagePosition) {
         let mut groups: Vec<Vec<&NodeProgress>> = Vec::new();
         for node in &self.progress.nodes {
             let output = self.comparable_output(node);
@@ -191,9 +207,10 @@ impl JobFacts {
         }
         groups.sort_by_key(|group| group.first().is_none_or(|node| Tone::for_stage(node.stage) != Tone::Bad));
         let rows = groups.iter().flat_map(|group| {
-            (1..).zip(group).map(|(position, node)| self.node_row(node, (position == group.len()).then_some(position)))
+            (1..).zip(group).map(|(position, node)| (*node, (position == group.len()).then_some(position)))
         });
-        rows.collect()
+        let (page, position) = select_page(rows.collect(), self.page, DEFAULT_PAGE_ROWS);
+        (page.into_iter().map(|(node, group_size)| self.node_row(node, group_size)).collect(), position)
     }
 
     fn comparable_output(&self, node: &NodeProgress) -> Option<&String> {

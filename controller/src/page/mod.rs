@@ -17,6 +17,7 @@ mod machine;
 mod menu;
 mod order_list;
 mod orders;
+mod paging;
 mod people;
 mod server;
 mod servers;

@@ -26,11 +26,11 @@ use lucia_proto::node::inventory::{BootMode, HardwareInventory};
 use lucia_proto::node::liveness::Liveness;
 use lucia_proto::node::phase::MachinePhase;
 
-use self::query::PagePosition;
 pub(crate) use self::query::{ServerQuery, UNPAGED_NODES_MAX};
 pub(crate) use self::row::LiveNodeCells;
 use self::row::{COUNTS, NodeListRow, OPTIONAL_COLUMNS};
 use super::chart::sparkline_path;
+use super::paging::PagePosition;
 use super::words::{
     NOTHING, fingerprint_rows, format_duration, format_one_decimal, format_time_ago, format_time_left, or_placeholder,
     space_separated_labels,

@@ -14,6 +14,8 @@ use lucia_proto::base::text::escape;
 
 use super::chart::{Chart, history_charts};
 use super::order_list::{rollout_or_own_code, wave_display_rank};
+use super::paging::PagePosition;
+use super::servers::{ServerQuery, UNPAGED_NODES_MAX};
 use super::words::space_separated_labels;
 use super::{PageContext, Tone};
 use crate::parts::PendingPackages;
@@ -31,6 +33,7 @@ pub(crate) struct UpdatesPage<'a> {
     pub(crate) labels: &'a BTreeMap<NodeId, Labels>,
     /// The `install-updates` orders, newest first.
     pub(crate) orders: &'a [DraftLine],
+    pub(crate) query: Option<ServerQuery>,
 }
 
 struct UpdatesRow<'a> {
@@ -39,16 +42,29 @@ struct UpdatesRow<'a> {
     message: Option<String>,
 }
 
-impl UpdatesPage<'_> {
-    fn rows_with_labels_and_message(&self) -> impl Iterator<Item = UpdatesRow<'_>> {
-        let mut messages = 0;
-        self.nodes.iter().map(move |node| {
-            let message = node.message.as_ref().map(|message| {
-                messages += 1;
-                if messages <= MESSAGES_MAX { escape(message.as_str()) } else { "see its page".to_owned() }
+impl<'a> UpdatesPage<'a> {
+    /// Returns all rows, or one page of those that match if there is a query or the fleet is large.
+    fn rows_and_position(&self) -> (Vec<UpdatesRow<'a>>, Option<PagePosition>) {
+        let row = |node: &'a UpdatesLine| UpdatesRow {
+            node,
+            labels: self.labels.get(&node.node_id).map(space_separated_labels),
+            message: None,
+        };
+        let (mut rows, mut position) = (Vec::from_iter(self.nodes.iter().map(row)), None);
+        if self.query.is_some() || rows.len() > UNPAGED_NODES_MAX {
+            let first_page = ServerQuery::default();
+            let query = self.query.as_ref().unwrap_or(&first_page);
+            rows.retain(|row| {
+                query.matches_text(&format!("{} {}", row.node.hostname, row.labels.as_deref().unwrap_or_default()))
             });
-            UpdatesRow { node, labels: self.labels.get(&node.node_id).map(space_separated_labels), message }
-        })
+            let (page, place) = query.page_of(rows);
+            (rows, position) = (page, Some(place));
+        }
+        for (number, row) in rows.iter_mut().filter(|row| row.node.message.is_some()).enumerate() {
+            let message = row.node.message.as_ref().filter(|_| number < MESSAGES_MAX);
+            row.message = Some(message.map_or_else(|| "see its page".to_owned(), |message| escape(message.as_str())));
+        }
+        (rows, position)
     }
 
     /// The latest installations. A rollout is represented by its first open wave, else by a failed one, else by its last.

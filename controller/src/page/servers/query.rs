@@ -7,11 +7,11 @@ use std::num::NonZeroUsize;
 use lucia_people::text::name_order::natural_sort_key;
 
 use super::row::{COUNTS, NodeListRow, OPTIONAL_COLUMNS};
+use crate::page::paging::{DEFAULT_PAGE_ROWS, PagePosition, select_page};
 use crate::page::words::NOTHING;
 
 /// A fleet with more nodes is listed in pages, and the live stream does not send its rows.
 pub(crate) const UNPAGED_NODES_MAX: usize = 500;
-const DEFAULT_PAGE_ROWS: usize = 100;
 
 /// A checked query. Never echo its text: in a compressed response, that enables BREACH.
 #[derive(Debug)]
@@ -25,14 +25,6 @@ pub(crate) struct ServerQuery {
     page: NonZeroUsize,
     /// 1 to [`UNPAGED_NODES_MAX`].
     page_rows: usize,
-}
-
-/// Where a page is among the matching nodes.
-#[derive(Debug)]
-pub(super) struct PagePosition {
-    pub(super) number: usize,
-    pub(super) is_last: bool,
-    pub(super) summary: String,
 }
 
 #[derive(PartialEq, PartialOrd)]
@@ -90,24 +82,27 @@ impl ServerQuery {
         matching.sort_by(|(a, a_name, _), (b, b_name, _)| {
             self.compare(a.as_ref(), b.as_ref()).then_with(|| a_name.cmp(b_name))
         });
-        let (count, last_page) = (matching.len(), matching.len().div_ceil(self.page_rows).max(1));
-        let number = self.page.get().min(last_page);
-        let skipped = (number - 1) * self.page_rows;
-        let page: Vec<_> = matching.into_iter().skip(skipped).take(self.page_rows).map(|(.., row)| *row).collect();
-        let summary =
-            if count == 0 { String::new() } else { format!("{} to {} of {count}", skipped + 1, skipped + page.len()) };
-        (page, PagePosition { number, is_last: number == last_page, summary })
+        let (page, position) = self.page_of(matching);
+        (page.into_iter().map(|(.., row)| *row).collect(), position)
+    }
+
+    pub(in crate::page) fn page_of<T>(&self, matching: Vec<T>) -> (Vec<T>, PagePosition) {
+        select_page(matching, self.page, self.page_rows)
+    }
+
+    fn matches(&self, row: &NodeListRow) -> bool {
+        let text = ["name", "state", "labels", "system", "address"].map(|column| cell_text(row, column));
+        self.flag.is_none_or(|flag| row.has_flag(flag)) && self.matches_text(&text.join(" "))
     }
 
     /// Every word must match: a label as a whole, anything else as a part.
-    fn matches(&self, row: &NodeListRow) -> bool {
-        let text = ["name", "state", "labels", "system", "address"].map(|column| cell_text(row, column));
-        let text = text.join(" ").to_lowercase();
+    pub(in crate::page) fn matches_text(&self, text: &str) -> bool {
+        let text = text.to_lowercase();
         let has_word = |word: &String| match word.split_once('=') {
             Some((_, value)) if !value.is_empty() => text.split(' ').any(|label| label == word),
             _ => text.contains(word.as_str()),
         };
-        self.flag.is_none_or(|flag| row.has_flag(flag)) && self.words.iter().all(has_word)
+        self.words.iter().all(has_word)
     }
 
     /// A missing value comes last in both directions.

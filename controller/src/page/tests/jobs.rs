@@ -110,7 +110,8 @@ fn large_job_shows_failures_first_and_links_the_rest() {
     let stages = [vec![fine.as_str(); 511], vec![&failed]].concat();
     let text = render_job(&frame(""), &stages, &"x".repeat(32 * 1024));
     assert!(text.contains("Output of n511"));
-    assert_eq!(text.matches("href=\"?node=").count(), 510);
+    assert_eq!(text.matches("href=\"?node=").count(), 98);
+    assert!(text.contains("1 to 100 of 512") && text.contains("href=\"?page=2\""));
 }
 
 #[test]

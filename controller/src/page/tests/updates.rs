@@ -27,6 +27,7 @@ fn render_updates(frame: &PageContext, reports: &[Option<&Updates>]) -> String {
         by_package: &crate::parts::PendingPackages::default(),
         labels,
         orders: &[],
+        query: None,
     })
     .unwrap()
 }

@@ -263,6 +263,33 @@ fn container_log_is_followed_escaped_ordered_and_bounded() {
 }
 
 #[test]
+fn paged_updates_are_filtered_and_chosen_across_pages() {
+    let updates_site = UpdatesSite::new();
+    let UpdatesSite { site, browser, .. } = &updates_site;
+    for number in 1..=5 {
+        let node = Machine::managed(site, number);
+        site.set_labels(node.id(), if number > 2 { "role=web" } else { "role=db" });
+        updates_site.beat(&node, number.into(), &[]);
+    }
+    browser.go("/updates?rows=2");
+    browser.wait_for_text("1 to 2 of 5");
+    browser.click("[data-act=choose-shown]");
+    browser.click("[data-number='2']");
+    browser.wait_for_text("3 to 4 of 5");
+    assert_eq!(browser.run("return document.querySelectorAll('tr :checked').length"), 0);
+    browser.click("tr[data-node] input");
+    browser.wait_for_text("3 selected");
+    browser.type_in("#list-filter", "role=DB");
+    browser.wait_for_text("1 to 2 of 2");
+    updates_site.assert_page_is_clean("updates-paged");
+    browser.go("/updates?rows=2&q=role%3Dweb");
+    browser.click("[data-act=choose-matching]");
+    browser.wait_for_text("3 selected");
+    browser.click("[data-act=plan]");
+    browser.wait_for_text("Install updates on 3 servers");
+}
+
+#[test]
 fn updates_are_listed_by_package() {
     let updates_site = UpdatesSite::new();
     let browser = &updates_site.browser;
