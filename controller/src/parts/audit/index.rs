@@ -1,4 +1,4 @@
-//! The audit log folded into acts, in memory. The first search builds it, and each later one adds the new entries.
+//! The audit log folded into acts, in memory. It is built bit by bit after a start, and a search adds what is missing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -35,6 +35,8 @@ pub use requester::Requester;
 
 /// Entries that the index reads at a time, so that other readers of the database get their turn.
 const INDEX_STEP: usize = 2000;
+/// Entries that each tick adds to the index, so that a search seldom has to wait for it.
+const INDEX_PER_TICK: u64 = 10_000;
 
 /// The audit log. No change is acknowledged before it is recorded.
 pub struct Audit {
@@ -175,6 +177,10 @@ impl Audit {
     /// Writes pending entries and the counts of refused calls for past minutes, and reports the head of the chain to
     /// the worker.
     pub(super) fn tick(&self) {
+        if let Ok(mut index) = self.index.try_lock() {
+            // A search reports the error.
+            let _ = self.extend_index(&mut index, INDEX_PER_TICK);
+        }
         if let Err(refusal) = self.publish_head_if_changed() {
             tracing::warn!(
                 code = refusal.code.as_str(),
@@ -226,7 +232,12 @@ impl Audit {
     /// # Errors
     /// `persistence_failed` if it cannot be read.
     pub(super) fn current_index(&self) -> Result<std::sync::MutexGuard<'_, ActIndex>, Refusal> {
-        let (mut index, last) = (lock(&self.index), self.line_and_byte_counts().lines);
+        let mut index = lock(&self.index);
+        self.extend_index(&mut index, u64::MAX).map(|()| index)
+    }
+
+    fn extend_index(&self, index: &mut ActIndex, entries_max: u64) -> Result<(), Refusal> {
+        let last = self.line_and_byte_counts().lines.min(index.last_sequence.saturating_add(entries_max));
         while index.last_sequence < last {
             let entries = self.entries_after(index.last_sequence, INDEX_STEP)?.entries;
             if entries.last().is_none_or(|entry| entry.sequence <= index.last_sequence) {
@@ -235,7 +246,7 @@ impl Audit {
             }
             entries.iter().for_each(|entry| index.add(entry));
         }
-        Ok(index)
+        Ok(())
     }
 
     fn publish_head_if_changed(&self) -> Result<(), Refusal> {
