@@ -78,6 +78,18 @@ impl Page {
         Ok(Person { cookie: cookie.ok_or("no cookie")? })
     }
 
+    /// Returns a document of the page.
+    pub(crate) async fn fetch(&self, person: &Person, path: &str) -> Result<String, Failure> {
+        let request = Request::get(path).header("Host", self.origin.rp_id()).header("Cookie", &person.cookie);
+        let answer = self.target.connect().await?.send_request(request.body(Full::default())?).await?;
+        let (status, body) = (answer.status(), answer.into_body().collect().await?.to_bytes());
+        if status == StatusCode::OK {
+            Ok(String::from_utf8(body.into())?)
+        } else {
+            Err(format!("{path}: {status}").into())
+        }
+    }
+
     /// Makes one call as the page would. Returns the response's cookie and body.
     async fn call(&self, row: PeopleCall, body: &[u8]) -> Result<(Option<String>, Bytes), Failure> {
         let mut sender = self.target.connect().await?;

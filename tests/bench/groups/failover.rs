@@ -13,7 +13,6 @@ use lucia_tests::programs::{Running, Site, run_within};
 use lucia_tests::sim::{Failure, SimNode};
 use nix::sys::resource::{Resource, getrlimit};
 use nix::sys::signal::Signal;
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 use super::page::page;
@@ -278,14 +277,7 @@ async fn measure_exec_all(
     count: u32,
     figures: &mut Figures,
 ) -> Result<(), Failure> {
-    let (program, begun) = (site.bin.join("luciactl"), Instant::now());
-    let [config, passphrase] = ["bob/luciactl.toml", "bob/passphrase"].map(|file| site.file(file));
-    let exec = spawn_blocking(move || {
-        let args = ["--config", &config, "--passphrase-file", &passphrase, "exec", "--all", "--yes", "-c", "uptime"];
-        run_within(&program, &args, SLOW_COMMAND)
-    });
-    // It exits with 0 only if the script has succeeded on every node.
-    let (run, _) = tokio::try_join!(nodes.follow_order(usize::try_from(count)?, begun), async { exec.await? })?;
+    let (begun, run) = (Instant::now(), super::fanout::exec_on_all(site, nodes, count).await?);
     let name = format!("calls that failed while `luciactl exec --all` reached {count} nodes");
     figures.add(&name, f64::from(run.failures), "", Goal::Exactly(0.0));
     figures.note(&format!(

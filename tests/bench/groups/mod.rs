@@ -8,6 +8,7 @@ mod controller;
 mod ctl;
 mod downloads;
 mod failover;
+mod fanout;
 mod flood;
 mod page;
 mod provisioning;
@@ -39,7 +40,7 @@ pub(crate) struct Group {
     measure: fn(bin: &Path, Size, &mut Figures) -> Result<(), Failure>,
 }
 
-pub(crate) const GROUPS: [Group; 22] = [
+pub(crate) const GROUPS: [Group; 23] = [
     Group { name: "worker", measure: worker::measure },
     Group { name: "controller", measure: controller::measure },
     Group { name: "ctl", measure: ctl::measure },
@@ -50,6 +51,7 @@ pub(crate) const GROUPS: [Group; 22] = [
     Group { name: "flood", measure: flood::measure },
     Group { name: "strangers", measure: strangers::measure },
     Group { name: "waiting", measure: waiting::measure },
+    Group { name: "fanout", measure: fanout::measure },
     Group { name: "downloads", measure: downloads::measure },
     Group { name: "connector", measure: connector::measure },
     Group { name: "started", measure: started::measure },

@@ -1,6 +1,6 @@
-//! `uptime` through luciactl, beside ssh and parallel-ssh: from the owner's computer to the same container nodes.
+//! Scripts through luciactl, beside ssh, parallel-ssh and Ansible: from the owner's computer to the same container nodes.
 //!
-//! No tool asks for a passphrase, and none has a connection open beforehand.
+//! Each command runs several times in a row, with no pause. No tool asks for a passphrase.
 
 use std::path::Path;
 use std::time::Duration;
@@ -11,11 +11,13 @@ use lucia_tests::sim::Failure;
 
 use super::ContainerFleet;
 use crate::cost;
-use crate::figures::{Figures, Goal, percentiles};
+use crate::figures::{Figures, Goal};
 use crate::size::Size;
 
 const SERVERS: u32 = 20;
-const ROUNDS: u32 = 21;
+const PSSH: &str = "parallel-ssh -i -l root -h hosts";
+const PLAYBOOK: &str =
+    r#"[{"hosts": "all", "serial": 1, "gather_facts": false, "remote_user": "root", "tasks": [{"raw": "uptime"}]}]"#;
 
 pub(crate) fn measure(bin: &Path, size: Size, figures: &mut Figures) -> Result<(), Failure> {
     cost::unpin()?;
@@ -30,19 +32,27 @@ pub(crate) fn measure(bin: &Path, size: Size, figures: &mut Figures) -> Result<(
     set_up_ssh(fleet)?;
     // This unlocks the key, and waits until every node accepts orders.
     fleet.sign("luciactl exec --all -c true")?.finish()?;
-    for (nodes, choice, tool, command, goal) in [
-        (1, "web-1", "ssh", "ssh root@web-1 uptime", 0.6),
-        (servers, "--all", "parallel-ssh", "parallel-ssh -i -l root -h hosts uptime", 0.5),
+    let reusing = format!("{PSSH} -O ControlMaster=auto -O ControlPath=run/%C -O ControlPersist=60 uptime");
+    for (nodes, choice, tool, command, runs, goal) in [
+        (1, "web-1", "ssh", "ssh root@web-1 uptime", 50, 0.33),
+        (servers, "--all", "parallel-ssh", &format!("{PSSH} uptime"), 15, 0.3),
+        (servers, "--all", "parallel-ssh with open connections", &reusing, 15, 2.0),
+        // `raw` is Ansible's quickest way, and needs no Python on the node.
+        (
+            servers,
+            "--all --then 1",
+            "Ansible with `serial: 1`",
+            "LC_ALL=C.UTF-8 ansible-playbook -v -i hosts serial.json",
+            3,
+            0.5,
+        ),
     ] {
-        let (mut ours, mut theirs) = (Vec::new(), Vec::new());
-        for _ in 0..size.count(ROUNDS) {
-            ours.push(time_uptime(fleet, &format!("luciactl --json exec {choice} --yes -c uptime"), nodes)?);
-            theirs.push(time_uptime(fleet, command, nodes)?);
-        }
-        let ([ours, _], [theirs, _]) = (percentiles(ours), percentiles(theirs));
-        let name = format!("`uptime` on {nodes} of {servers} nodes, as a share of {tool}'s time");
-        figures.add(&name, ours / theirs, "", Goal::AtMost(goal));
-        figures.note(&format!("medians: luciactl {ours:.0} ms, {tool} {theirs:.0} ms"));
+        let ours =
+            time_uptime(fleet, &format!("luciactl --json exec {choice} --yes -c uptime"), nodes, size.count(runs))?;
+        let theirs = time_uptime(fleet, command, nodes, size.count(runs))?;
+        let name = format!("`uptime` on {nodes} of {servers} nodes, as a share of the time of {tool}");
+        figures.add(&name, ours.div_duration_f64(theirs), "", Goal::AtMost(goal));
+        figures.note(&format!("means: luciactl {ours:.0?}, {tool} {theirs:.0?}"));
     }
     Ok(())
 }
@@ -52,7 +62,10 @@ fn as_alice(fleet: &Quickstart, line: &str) -> Result<String, Failure> {
 }
 
 fn set_up_ssh(fleet: &Quickstart) -> Result<(), Failure> {
-    fleet.laptop.copy_tools("usr/bin/python3* usr/lib/python3* usr/lib/*-linux-gnu usr/bin/parallel-ssh")?;
+    fleet
+        .laptop
+        .copy_tools("usr/bin/python3* usr/lib/python3* usr/lib/*-linux-gnu usr/bin/parallel-ssh usr/bin/ansible*")?;
+    fleet.laptop.shell(&format!("echo '{PLAYBOOK}' >/home/alice/serial.json"))?;
     let key = as_alice(
         fleet,
         r#"mkdir -m 700 run .ssh; echo export XDG_RUNTIME_DIR=$HOME/run >>.profile
@@ -67,11 +80,13 @@ fn set_up_ssh(fleet: &Quickstart) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Fails unless that many nodes have answered.
-fn time_uptime(fleet: &Quickstart, command: &str, nodes: u8) -> Result<Duration, Failure> {
-    // The pause lets the nodes finish what the last command left.
-    let timed = format!("sleep 1; start=$(date +%s%6N); {command} >out; echo $(($(date +%s%6N) - start)); cat out");
+/// Returns the mean time of a run, after one that is not timed. Fails unless that many nodes have answered each.
+fn time_uptime(fleet: &Quickstart, command: &str, nodes: u8, runs: u32) -> Result<Duration, Failure> {
+    let timed = format!(
+        "{command} >out 2>&1; start=$(date +%s%6N); for i in $(seq {runs}); do {command}; done >out 2>notes
+        echo $(($(date +%s%6N) - start)); grep -c \"load average\" out"
+    );
     let output = as_alice(fleet, &timed)?;
-    let micros = output.lines().next().filter(|_| output.matches("load average").count() == usize::from(nodes));
-    Ok(Duration::from_micros(micros.ok_or_else(|| format!("{command} printed: {output}"))?.parse()?))
+    let micros = output.strip_suffix('\n').unwrap_or(&output).strip_suffix(&format!("\n{}", u32::from(nodes) * runs));
+    Ok(Duration::from_micros(micros.ok_or_else(|| format!("{command} printed: {output}"))?.parse()?) / runs)
 }
