@@ -226,6 +226,10 @@ impl App {
                     }
                     report_status(notify, &mut last_status, status);
                 }
+                () = controller.orders.wait_for_due_waves() => {
+                    let controller = Arc::clone(&controller);
+                    let _ = tokio::task::spawn_blocking(move || controller.orders.start_due_waves()).await;
+                }
             }
         }
         tracing::info!("stopping: refusing new calls and finishing those in progress");

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use lucia_daemon::failure::{Cause, Failure};
-use lucia_people::api::waves::WaveRules;
+use lucia_people::api::waves::{WaveRules, count_waves};
 use lucia_proto::base::bounded::{Counted, Label, OutOfBounds};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::{DRAFT_ROW_MAX, DRAFTS_MAX, MESSAGE_MAX, ORDER_NODES_MAX};
@@ -21,7 +21,7 @@ use super::document::{Document, DocumentKind, check_own_key};
 use super::sql::{Table, Write};
 
 /// The format in which rows are written. Those before it lack only optional members.
-const FORMAT: u64 = 3;
+const FORMAT: u64 = 4;
 /// A [`NodeJob`] with the longest reason.
 const NODE_JOB_MAX: usize = 512 + 4 * MESSAGE_MAX;
 
@@ -70,17 +70,60 @@ pub(crate) struct OrderRow {
 /// Nodes that the reason of a waiting or stopped wave names; the others are counted.
 pub(crate) const NODES_NAMED: usize = 4;
 
-/// One wave of a rollout.
+/// An order's part in a rollout. If it has several waves, `former_ended_at` and `phase` are about the first that has not started.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub(crate) struct WaveRow {
-    /// Every wave in order, including this one.
+    /// The orders of all waves, including this one.
     pub(crate) orders: Vec<OrderId>,
     pub(crate) rules: WaveRules,
     /// When the wave before it ended, by the controller's clock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) former_ended_at: Option<UnixTime>,
     pub(crate) phase: WavePhase,
+    /// Absent if each order of the rollout is one wave.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) shared: Option<SharedWaves>,
+}
+
+/// The waves of one order.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub(crate) struct SharedWaves {
+    /// Which of them each node of its head is in, from 0.
+    pub(crate) of_node: Vec<u16>,
+    /// How many of them have started.
+    pub(crate) started: u16,
+    /// The waves in earlier orders.
+    pub(crate) before: u32,
+    /// The waves of the whole rollout.
+    pub(crate) total: u32,
+}
+
+impl WaveRow {
+    pub(crate) fn wave_count(&self) -> usize {
+        self.shared.as_ref().map_or(1, |shared| count_waves(&shared.of_node))
+    }
+
+    pub(crate) fn started_count(&self) -> usize {
+        match self.phase {
+            WavePhase::Started => self.wave_count(),
+            WavePhase::NotStarted | WavePhase::Stopped(_) => {
+                self.shared.as_ref().map_or(0, |shared| shared.started.into())
+            }
+        }
+    }
+
+    /// Returns the wave of the node at this place in the order's head.
+    pub(crate) fn wave_at(&self, place: usize) -> usize {
+        self.shared.as_ref().and_then(|shared| shared.of_node.get(place)).map_or(0, |wave| usize::from(*wave))
+    }
+
+    pub(crate) fn with_next_wave_started(mut self) -> Self {
+        let is_last = self.started_count() + 1 >= self.wave_count();
+        self.shared.iter_mut().for_each(|shared| shared.started = shared.started.saturating_add(1));
+        if is_last { Self { phase: WavePhase::Started, ..self } } else { Self { former_ended_at: None, ..self } }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -157,13 +200,12 @@ impl OrderRow {
     /// Ends its delivery to each node of the fleet that has not accepted it, because it may have been stopped or revoked
     /// in the changes that a backup or a replica lacks. Revocations and stops of scripts go on. Returns whether anything changed.
     pub(crate) fn cancel_undelivered(&mut self, is_in_fleet: impl Fn(&NodeId) -> bool, now: UnixTime) -> bool {
-        if let Some(wave) = self.wave.as_mut().filter(|wave| wave.phase != WavePhase::Started) {
-            let is_waiting = wave.phase == WavePhase::NotStarted;
-            if is_waiting {
-                wave.phase = WavePhase::Stopped(WaveStop::by_restore());
-            }
-            return is_waiting;
-        }
+        let waiting_wave = self.wave.as_mut().filter(|wave| wave.phase == WavePhase::NotStarted);
+        let has_stopped = waiting_wave.map(|wave| wave.phase = WavePhase::Stopped(WaveStop::by_restore())).is_some();
+        self.cancel_started_waves(is_in_fleet, now) || has_stopped
+    }
+
+    fn cancel_started_waves(&mut self, is_in_fleet: impl Fn(&NodeId) -> bool, now: UnixTime) -> bool {
         let Ok(draft) = self.draft.parse() else { return false };
         let head = draft.head();
         let is_refused =
@@ -180,7 +222,9 @@ impl OrderRow {
             let outcome = self.nodes.iter().find(|outcome| outcome.node_id == *node);
             outcome.is_some_and(|outcome| !outcome.refused.is_some_and(OrderCode::is_retryable))
         };
-        let waiting: BTreeSet<_> = head.nodes.iter().filter(|node| is_in_fleet(node) && !has_answered(node)).collect();
+        let has_started = |place| self.wave.as_ref().is_none_or(|wave| wave.wave_at(place) < wave.started_count());
+        let started = head.nodes.iter().enumerate().filter(|(place, _)| has_started(*place)).map(|(_, node)| node);
+        let waiting: BTreeSet<_> = started.filter(|node| is_in_fleet(node) && !has_answered(node)).collect();
         self.nodes.retain(|outcome| !waiting.contains(&outcome.node_id));
         let refused = Some(OrderCode::BeforeMemory);
         self.nodes.extend(waiting.iter().map(|&node| Outcome { node_id: node.clone(), at: now, refused }));
@@ -203,7 +247,7 @@ impl Document for OrderRow {
 
     fn check(&self, id: &OrderId) -> Result<(), Cause> {
         if !(1..=FORMAT).contains(&self.schema_version) {
-            return Err(OutOfBounds { field: "schemaVersion", rule: "1 to 3" }.into());
+            return Err(OutOfBounds { field: "schemaVersion", rule: "1 to 4" }.into());
         }
         check_own_key(&OrderId::from_head_json(&self.draft.head_json), id)?;
         Ok(self.draft.parse().map(drop)?)

@@ -289,7 +289,11 @@ async fn review_and_sign_order(
         && let Some((rules, waves)) = rollout::fetch_unsigned_waves(client, me, code, &view.draft).await?
         && waves.iter().any(|wave| wave.draft != view.draft)
     {
-        let plan = RolloutDrafts { drafts: waves.iter().map(|wave| wave.draft.clone()).collect(), rules };
+        let plan = RolloutDrafts {
+            drafts: waves.iter().map(|wave| wave.draft.clone()).collect(),
+            wave_of_node: Vec::new(),
+            rules,
+        };
         if !assume_yes {
             for (wave, read) in waves.iter().zip(sign::parse_all(&plan.drafts)?) {
                 let is_signed = sign::is_signed_with_an_owner_key(wave, roster);

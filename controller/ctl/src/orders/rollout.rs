@@ -10,7 +10,8 @@ use lucia_people::api::host_api::NodeLine;
 use lucia_people::api::jobs::ProgressView;
 use lucia_people::api::owner_api::DraftView;
 use lucia_people::api::waves::{
-    BadPlan, ROLLOUT_ORDERS_MAX, RolloutDrafts, RolloutView, WaveRules, WaveSize, split_into_waves,
+    BadPlan, PlannedOrder, ROLLOUT_ORDERS_MAX, RolloutDrafts, RolloutView, WaveRules, WaveSize, count_waves,
+    plan_orders,
 };
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
@@ -78,10 +79,10 @@ impl WaveOptions {
     }
 
     /// Without any option there is one wave, unless one order cannot name all the nodes.
-    fn split(self, nodes: &[NodeId]) -> Result<Vec<&[NodeId]>, BadPlan> {
+    fn split(self, nodes: &[NodeId]) -> Result<Vec<PlannedOrder<NodeId>>, BadPlan> {
         let all = WaveSize::Percent(100);
         let usual_first = if self.is_requested() { WaveSize::Nodes(1) } else { all };
-        split_into_waves(nodes, self.first.unwrap_or(usual_first), self.then.unwrap_or(all))
+        plan_orders(nodes, self.first.unwrap_or(usual_first), self.then.unwrap_or(all))
     }
 }
 
@@ -97,7 +98,7 @@ pub(crate) struct JobPlan<'a> {
 }
 
 impl JobPlan<'_> {
-    /// Shows the job, asks once, and signs an order for each wave. Returns them, of which there is at least one.
+    /// Shows the job, asks once, and signs the orders of its waves. Returns them, of which there is at least one.
     pub(crate) async fn confirm_and_submit(
         &self,
         session: &Session,
@@ -105,30 +106,26 @@ impl JobPlan<'_> {
         fleet: &[NodeLine],
         assume_yes: bool,
     ) -> Result<Vec<Draft>, Failure> {
-        let (waves, rules) = (self.waves.split(&self.nodes).map_err(RolloutError::Plan)?, self.waves.rules());
-        let kind = self.body.kind();
+        let (orders, rules) = (self.waves.split(&self.nodes).map_err(RolloutError::Plan)?, self.waves.rules());
+        let (kind, wave_count) = (self.body.kind(), orders.iter().map(|order| count_waves(&order.wave_of_node)).sum());
         if kind.is_state() && self.valid_for.is_some() {
             return Err(RolloutError::NeverExpires.into());
         }
         let lifetime =
-            (!kind.is_state()).then(|| self.valid_for.unwrap_or_else(|| rules.default_lifetime(kind, waves.len())));
-        rules
-            .check_plan(waves.len(), self.nodes.len(), lifetime.unwrap_or(Duration::MAX))
-            .map_err(RolloutError::Plan)?;
+            (!kind.is_state()).then(|| self.valid_for.unwrap_or_else(|| rules.default_lifetime(kind, wave_count)));
+        rules.check_plan(wave_count, lifetime.unwrap_or(Duration::MAX)).map_err(RolloutError::Plan)?;
         // A node compares the orders about one subject by their dates.
         let date = match self.body.job_subject() {
             Some(_) => state_orders::next_issue_time(&session.client, me, self.body).await?,
             None => now(),
         };
-        let draft = |wave: &[NodeId]| {
-            let mut nodes = wave.to_vec();
-            nodes.sort();
+        let draft = |nodes| {
             let terms = lifetime.map_or(Ok(Terms::State), |lifetime| order::one_time_terms(date, lifetime))?;
             Ok::<_, Failure>(order::draft_with_terms(me, nodes, self.body, terms, date)?)
         };
-        let plan = RolloutDrafts { drafts: waves.into_iter().map(draft).collect::<Result<_, _>>()?, rules };
-        let offline = self.describe_offline_nodes(fleet, lifetime, plan.drafts.len() > 1 && !rules.all_at_once);
-        if let [only] = plan.drafts.as_slice() {
+        let plan = RolloutDrafts::from_plan(orders, rules, draft)?;
+        let offline = self.describe_offline_nodes(fleet, lifetime, wave_count > 1 && !rules.all_at_once);
+        if let ([only], 1) = (plan.drafts.as_slice(), wave_count) {
             let sentence = format!("{}{offline}", self.warning);
             let signature = sign::confirm_and_submit(session, me, only, &sentence, assume_yes).await?;
             print_note(&sign::next_steps_message(only, &signature));
@@ -166,7 +163,9 @@ pub(crate) async fn confirm_waves(
     warnings: &str,
     assume_yes: bool,
 ) -> Result<(), Failure> {
-    let sentence = format!("{}{warnings}", plan.rules.describe());
+    let count = Some(plan.wave_count()).filter(|count| *count > plan.drafts.len());
+    let count = count.map(|count| format!("These nodes are split into {count} waves. ")).unwrap_or_default();
+    let sentence = format!("{count}{}{warnings}", plan.rules.describe());
     sign::show_and_confirm(session, me, &plan.drafts, &sentence, assume_yes).await
 }
 
@@ -186,7 +185,7 @@ pub(crate) async fn sign_waves(
 }
 
 pub(crate) fn next_steps_message(plan: &RolloutDrafts, code: &VerificationCode) -> String {
-    let waves = pluralize(plan.drafts.len() as u64, "wave");
+    let waves = pluralize(plan.wave_count() as u64, "wave");
     let signed = format!("Signed {waves}.\nFollow the rollout with: luciactl orders result {code} --wait");
     if plan.rules.all_at_once {
         signed
@@ -208,14 +207,13 @@ pub(crate) async fn fetch_waves(
         Err(error) if error.refusal_code() == Some(Code::DraftNotFound) => return Ok(None),
         rollout => rollout?,
     };
-    if rollout.waves.len() > ROLLOUT_ORDERS_MAX
-        || !rollout.waves.iter().any(|wave| wave.order.verification_code() == *code)
-    {
+    let mut orders = BTreeSet::from_iter(rollout.waves.iter().map(|wave| wave.order));
+    if orders.len() > ROLLOUT_ORDERS_MAX || !rollout.waves.iter().any(|wave| wave.order.verification_code() == *code) {
         return Err(RolloutError::Foreign(code.clone()).into());
     }
     let typed = sign::parse_and_check_draft(selected_draft, code, &me.fleet_digest())?;
     let (mut views, mut nodes) = (Vec::new(), BTreeSet::new());
-    for wave in rollout.waves.iter().filter(|wave| is_wanted(wave)) {
+    for wave in rollout.waves.iter().filter(|wave| is_wanted(wave) && orders.remove(&wave.order)) {
         let view: DraftView = client.call(PeopleCall::Draft, &wave.order.verification_code()).await?;
         let read = sign::parse_and_check_draft(&view.draft, &wave.order.verification_code(), &me.fleet_digest())?;
         // Only the controller claims that these belong together, so they may differ only in their nodes.

@@ -66,7 +66,12 @@ pub(super) fn member_bound(type_name: &str, key: &str) -> Option<Value> {
         ("Updates", "packages") => items(UPDATE_PACKAGES_MAX),
         ("UpdatesLine", "otherUpgraders") => items(4),
         ("HistoryView", "points") => items(lucia_people::api::history::POINTS_MAX),
-        ("RolloutView", "waves") | ("RolloutDrafts", "drafts") => items(lucia_people::api::waves::ROLLOUT_ORDERS_MAX),
+        ("RolloutView", "waves") => items(lucia_people::api::waves::ROLLOUT_NODES_MAX),
+        ("RolloutDrafts", "waveOfNode") => json!({
+            "maxItems": lucia_people::api::waves::ROLLOUT_ORDERS_MAX,
+            "items": {"type": "array", "maxItems": ORDER_NODES_MAX, "items": {"type": "integer", "minimum": 0, "maximum": ORDER_NODES_MAX - 1}},
+        }),
+        ("RolloutDrafts", "drafts") => items(lucia_people::api::waves::ROLLOUT_ORDERS_MAX),
         ("RolloutForm", "first" | "then") => chars(32),
         ("WaveView", "why") => chars(4096),
         ("LogView", "lines") => items(LOG_LINES_MAX),

@@ -500,7 +500,7 @@ fn maintenance() -> Vec<Sample> {
         ),
         Sample::new::<RolloutDrafts>(
             "RolloutDrafts",
-            json!({"drafts": [{"intentJson": "{}", "body": "{}"}], "rules": rules()}),
+            json!({"drafts": [{"intentJson": "{}", "body": "{}"}], "waveOfNode": [[0]], "rules": rules()}),
         ),
         Sample::new::<RolloutForm>(
             "RolloutForm",

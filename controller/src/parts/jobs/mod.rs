@@ -167,10 +167,10 @@ impl Jobs {
     /// `draft_not_found`, also for an order that is not a wave.
     pub fn rollout_view(&self, code: &VerificationCode) -> Result<RolloutView, Refusal> {
         let (rules, orders) = self.orders.rollout_rules_and_orders(code)?;
-        let waves = orders.iter().map(|id| self.order_progress(&id.verification_code()));
+        let waves = orders.iter().map(|id| self.orders.split_by_wave(self.order_progress(&id.verification_code())?));
         let remaining = waves.filter(|wave| !wave.as_ref().is_err_and(|refusal| refusal.code == Code::DraftNotFound));
         let code = orders.first().map_or_else(|| code.clone(), |id| id.verification_code());
-        Ok(RolloutView { code, rules, waves: remaining.collect::<Result<_, _>>()? })
+        Ok(RolloutView { code, rules, waves: remaining.collect::<Result<Vec<_>, _>>()?.concat() })
     }
 
     /// Records which jobs are running, and deletes old results and those of removed nodes.

@@ -110,6 +110,16 @@ pub(super) struct OutcomeNote {
 /// Scripts that a node gets only after it has taken one of these stops.
 pub(super) type WithheldScripts = BTreeMap<(NodeId, OrderId), Vec<OrderId>>;
 
+/// An order, and how many of its waves have started.
+pub(super) type WaveKey = (OrderId, usize);
+
+/// A request for a heartbeat. Heartbeats are dated in whole seconds, which cannot tell whether one came after a wave.
+#[derive(Debug)]
+struct Probe {
+    wave: WaveKey,
+    is_answered: bool,
+}
+
 /// How much room each takes in a reply.
 #[derive(Clone, Copy, Debug, Default)]
 struct TrustBytes {
@@ -150,6 +160,10 @@ pub(super) struct DeliveryState {
     /// Nodes whose last reply had no room for their order.
     crowded: BTreeSet<NodeId>,
     withheld: WithheldScripts,
+    /// The nodes whose heartbeat a wave waits for.
+    probes: BTreeMap<NodeId, Probe>,
+    /// The order that each node with a queue got last.
+    sent: BTreeMap<NodeId, OrderId>,
     /// As time since boot.
     next_sweep: Duration,
     long_polls: Arc<LongPolls>,
@@ -168,6 +182,28 @@ impl DeliveryState {
         }
     }
 
+    /// Wakes the node once for this wave.
+    pub(super) fn probe(&mut self, node: &NodeId, wave: WaveKey) {
+        if self.probes.get(node).is_none_or(|probe| probe.wave != wave) {
+            self.probes.insert(node.clone(), Probe { wave, is_answered: false });
+            self.wakes.insert(node.clone(), Duration::ZERO);
+            self.long_polls.wake(node);
+        }
+    }
+
+    /// Notes a heartbeat, and returns whether a wave was waiting for it.
+    pub(super) fn answer_probe(&mut self, node: &NodeId) -> bool {
+        self.probes.get_mut(node).is_some_and(|probe| !std::mem::replace(&mut probe.is_answered, true))
+    }
+
+    pub(super) fn has_answered_probe(&self, node: &NodeId, wave: WaveKey) -> bool {
+        self.probes.get(node).is_some_and(|probe| probe.wave == wave && probe.is_answered)
+    }
+
+    pub(super) fn retain_probes(&mut self, is_waiting: impl Fn(&OrderId) -> bool) {
+        self.probes.retain(|_, probe| is_waiting(&probe.wave.0));
+    }
+
     /// Whether to tell the node now to send a heartbeat.
     pub(super) fn take_heartbeat_prompt(
         &mut self,
@@ -177,7 +213,8 @@ impl DeliveryState {
         since_boot: Duration,
     ) -> bool {
         let is_due = self.wakes.get(node).is_some_and(|from| *from <= since_boot)
-            && self.next_deliverable_order(node, CallerKind::Sole, supported_kinds, now).is_some();
+            && (self.probes.get(node).is_some_and(|probe| !probe.is_answered)
+                || self.next_deliverable_order(node, CallerKind::Sole, supported_kinds, now).is_some());
         if is_due {
             self.wakes.insert(node.clone(), since_boot.saturating_add(WAKE_AGAIN));
         }
@@ -227,7 +264,8 @@ impl DeliveryState {
             orders.retain(|order| waits(&(node.clone(), *order)));
             !orders.is_empty()
         });
-        self.wakes.retain(|node, _| waiting.contains_key(node));
+        self.wakes.retain(|node, _| waiting.contains_key(node) || self.probes.contains_key(node));
+        self.sent.retain(|node, _| waiting.contains_key(node));
         self.crowded.retain(|node| waiting.contains_key(node));
         let before = std::mem::replace(&mut self.waiting, waiting);
         self.decisions = clone_decisions;
@@ -393,8 +431,14 @@ impl DeliveryState {
             return reply;
         };
         if fits(order.bytes) {
+            let id = order.id;
             reply.order = Some(Box::new(order.signed.clone()));
             self.crowded.remove(node);
+            // The next one follows at once, but only for as long as the node makes progress.
+            let has_more = self.waiting.get(node).is_some_and(|orders| orders.len() > 1);
+            if has_more && self.sent.insert(node.clone(), id) != Some(id) {
+                self.wake_if_orders_waiting(node);
+            }
         } else if self.crowded.insert(node.clone()) {
             self.wake_if_orders_waiting(node);
         }

@@ -56,6 +56,9 @@ impl Orders {
             let roster = self.people.verified_roster();
             states = lock(&self.states).on_heartbeat(node, caller.states_digest, report, roster.as_deref(), now);
         }
+        if caller.kind == CallerKind::Sole && lock(&self.delivery).answer_probe(node) {
+            self.waves_due.notify_one();
+        }
         let mut orders = lock(&self.delivery).on_heartbeat(node, report, caller, now, self.clock.since_boot());
         // A copy must not answer for the real machine. Only an idle heartbeat gets the repeat, so it cannot loop.
         let is_disputed = matches!(caller.kind, CallerKind::Frozen | CallerKind::Removed);
@@ -456,8 +459,7 @@ impl Orders {
                 (_, true) => Some((one.clone(), other.clone())),
                 (false, false) => None,
             })
-            // A wave may never start, and its nodes must then still get the earlier order.
-            .filter(|(earlier, later)| !earlier.is_dated_revocation() && !later.is_unstarted_wave())
+            .filter(|(earlier, _)| !earlier.is_dated_revocation())
             .collect();
         for (earlier, later) in pairs {
             let Some(mut earlier) = orders.get(&earlier.id).cloned() else { continue };
@@ -579,7 +581,12 @@ pub(super) fn build_delivery_index(
     });
     let mut index = DeliveryIndex::default();
     for entry in entries {
-        let nodes: Vec<&NodeId> = entry.head.nodes.iter().filter(|node| entry.waits_for_node(node, now)).collect();
+        let nodes: Vec<&NodeId> = entry
+            .head
+            .nodes
+            .iter()
+            .filter(|node| entry.waits_for_node(node, now) && !entry.withholds_from(node))
+            .collect();
         let effect = entry.body.effect();
         // A keep that is not yet or no longer in force would stop the machine that is the node.
         if let (Effect::Keeps(Some(start)), Some(node)) = (effect, entry.single_target_node())

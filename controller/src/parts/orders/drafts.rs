@@ -278,7 +278,9 @@ impl Orders {
         now: UnixTime,
     ) -> Result<DraftView, Refusal> {
         if let Some(existing) = orders.find_including_archive(&draft.id.verification_code())? {
-            let plan = |entry: &TrackedOrder| entry.row.wave.clone().map(|wave| (wave.orders, wave.rules));
+            let plan = |entry: &TrackedOrder| {
+                entry.row.wave.clone().map(|wave| (wave.orders, wave.rules, wave.shared.map(|shared| shared.of_node)))
+            };
             if existing.id == draft.id && plan(&existing) == plan(&draft) {
                 return Ok(draft_view(&existing));
             }

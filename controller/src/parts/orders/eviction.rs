@@ -152,7 +152,7 @@ impl OrderBook {
         }
     }
 
-    /// A rollout's waves are all drafted before the first is signed, so those beyond [`WAVES_MAX`] raise the limit.
+    /// A rollout's orders are all drafted before the first is signed, so those beyond [`WAVES_MAX`] raise the limit.
     fn draft_limit_for(&self, new: &TrackedOrder) -> usize {
         let extra_waves = new.row.wave.as_ref().map_or(0, |wave| wave.orders.len().saturating_sub(WAVES_MAX));
         let mut drafts_of_others: BTreeMap<&Label, usize> = BTreeMap::new();

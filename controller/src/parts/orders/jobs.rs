@@ -32,7 +32,7 @@ impl TrackedOrder {
         self.id == order
             && self.kind().is_job()
             && self.row.signed_at.is_some()
-            && !self.is_unstarted_wave()
+            && !self.withholds_from(node)
             && self.targets_node(node)
             && self.job_summary(node).is_none()
     }
@@ -107,9 +107,13 @@ impl Orders {
                 ends.extend(note.end.as_ref().map(|end| (&note.node, end)));
             }
         }
+        let may_open_gate = next.row.wave.is_some() && !ends.is_empty();
         self.audit.commit_with(job_end_entries(&next, &ends, now), || book.save_to_book_or_archive(next, now))?;
         for (node, ReportedJobEnd { summary: JobSummary { end, exit_code, .. }, .. }) in ends {
             tracing::info!(%order, %node, %end, exit_code, "a job has ended");
+        }
+        if may_open_gate {
+            self.waves_due.notify_one();
         }
         let mut delivery = lock(&self.delivery);
         notes.iter().for_each(|note| delivery.mark_delivered(&note.node, order));
@@ -192,7 +196,7 @@ impl Orders {
         });
         of_node
             .or_else(|| entry.row.signed_at.is_none().then_some(WaitReason::Unsigned))
-            .or_else(|| entry.is_unstarted_wave().then_some(WaitReason::Wave))
+            .or_else(|| entry.withholds_from(node).then_some(WaitReason::Wave))
             .or_else(|| self.state_problem(entry, node, stage).map(|_| WaitReason::Obstacle))
     }
 }

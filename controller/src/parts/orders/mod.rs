@@ -29,7 +29,7 @@ use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::time::Clock;
 use lucia_proto::files::owner_queue::OwnerFile;
 use lucia_proto::orders::OrderId;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use super::audit::Audit;
 use super::fleet::Fleet;
@@ -76,6 +76,8 @@ pub struct Orders {
     /// Owners' open requests for the worker time.
     owner_queries: Mutex<BTreeMap<NodeId, OwnerQuery>>,
     changes: watch::Sender<u64>,
+    /// Signaled when a wave may be able to start before the next tick.
+    waves_due: Notify,
 }
 
 /// The parts that [`Orders`] calls, besides the [`Foundation`].
@@ -119,6 +121,7 @@ impl Orders {
             state_rows: Mutex::new(state_rows),
             owner_queries: Mutex::default(),
             changes,
+            waves_due: Notify::new(),
         };
         orders.rebuild_delivery_index(&lock(&orders.book));
         Ok(orders)
@@ -137,6 +140,16 @@ impl Orders {
         self.save_reports();
         self.withdraw_abandoned_owner_queries();
         self.files.discard_idle_uploads(self.clock.now());
+        self.start_due_waves();
+    }
+
+    /// Waits until [`Self::start_due_waves`] may have work.
+    pub(crate) async fn wait_for_due_waves(&self) {
+        self.waves_due.notified().await;
+    }
+
+    /// Blocks on the database.
+    pub(crate) fn start_due_waves(&self) {
         self.advance_waves(&mut lock(&self.book), self.clock.now());
     }
 

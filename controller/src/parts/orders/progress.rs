@@ -143,19 +143,40 @@ impl TrackedOrder {
         let refused = |outcome: &Option<Outcome>| {
             outcome.as_ref().is_some_and(|outcome| is_final_outcome(outcome) && !is_successful(outcome))
         };
-        refused(&self.row.worker) || refused(&self.row.controller) || self.wave_stop_reason().is_some()
+        refused(&self.row.worker) || refused(&self.row.controller) || self.is_stopped_before_start()
     }
 
     /// Whether it is a wave that has not started, which no node may get.
     pub(super) fn is_unstarted_wave(&self) -> bool {
-        self.row.wave.as_ref().is_some_and(|wave| wave.phase != WavePhase::Started)
+        self.row.wave.as_ref().is_some_and(|wave| wave.started_count() == 0)
     }
 
-    pub(super) fn wave_if_waiting(&self, now: UnixTime) -> Option<&WaveRow> {
+    /// Whether no node will ever get it.
+    pub(super) fn is_stopped_before_start(&self) -> bool {
+        self.is_unstarted_wave() && self.wave_stop_reason().is_some()
+    }
+
+    /// Which of its waves the node is in, from 0.
+    pub(super) fn wave_of(&self, node: &NodeId) -> usize {
+        self.row.wave.as_ref().zip(self.head.nodes.binary_search(node).ok()).map_or(0, |(wave, at)| wave.wave_at(at))
+    }
+
+    /// Whether the node's wave has not started, so that it may not get the order.
+    pub(super) fn withholds_from(&self, node: &NodeId) -> bool {
         self.row
             .wave
             .as_ref()
-            .filter(|_| self.is_unstarted_wave() && !self.is_stopped_or_refused() && !self.is_expired(now))
+            .is_some_and(|wave| wave.phase != WavePhase::Started && self.wave_of(node) >= wave.started_count())
+    }
+
+    fn skips_node(&self, node: &NodeId) -> bool {
+        self.wave_stop_reason().is_some() && self.withholds_from(node)
+    }
+
+    pub(super) fn wave_if_waiting(&self, now: UnixTime) -> Option<&WaveRow> {
+        self.row.wave.as_ref().filter(|wave| {
+            wave.phase == WavePhase::NotStarted && !self.is_stopped_or_refused() && !self.is_expired(now)
+        })
     }
 
     pub(super) fn wave_stop_reason(&self) -> Option<&WaveStop> {
@@ -180,6 +201,7 @@ impl TrackedOrder {
             && self.targets_node(node)
             && self.is_worker_done()
             && !self.is_stopped_or_refused()
+            && !self.skips_node(node)
             && !self.node_outcome(node).is_some_and(is_final_outcome)
     }
 
@@ -244,7 +266,7 @@ impl TrackedOrder {
                 (true, _) => NodeStage::Queued,
             },
             None if !exists => NodeStage::Gone,
-            None if self.wave_stop_reason().is_some() => NodeStage::Skipped,
+            None if self.skips_node(node) => NodeStage::Skipped,
             None if self.is_stopped_or_refused() => NodeStage::Refused,
             None if self.is_expired(now) && !self.has_removed_node() => NodeStage::Expired,
             None => NodeStage::Waiting,
@@ -314,7 +336,7 @@ impl TrackedOrder {
     pub(super) fn state_from(&self, stages: &[(&NodeId, NodeStage)], now: UnixTime) -> DraftState {
         let stages = || stages.iter().map(|(_, stage)| *stage);
         let of_nodes = NodeStage::order_state(stages());
-        if self.wave_stop_reason().is_some() {
+        if self.is_stopped_before_start() {
             return DraftState::Stopped;
         }
         if self.row.signed_at.is_none() {
@@ -420,7 +442,11 @@ impl TrackedOrder {
     pub(super) fn supersede_on_shared_nodes(&mut self, later: &Self, now: UnixTime) -> bool {
         let mut changed = false;
         for node in self.head.nodes.clone() {
-            if later.applies_to_node(&node) && !self.node_outcome(&node).is_some_and(is_final_outcome) {
+            // A wave may never start, and its nodes must then still get the earlier order.
+            if later.applies_to_node(&node)
+                && !later.withholds_from(&node)
+                && !self.node_outcome(&node).is_some_and(is_final_outcome)
+            {
                 let refused = Some(OrderCode::Overridden);
                 changed |= self.update_node_outcome_if_changed(Outcome { node_id: node, at: now, refused });
             }

@@ -26,7 +26,7 @@ pub(super) struct LabeledStack {
 
 /// Returns the signed orders that decide about a stack's files, and that nodes get. The newest are first.
 fn file_changes(book: &OrderBook) -> Vec<(&TrackedOrder, &StackOrder)> {
-    let issued = book.all().filter(|entry| entry.row.signed_at.is_some() && entry.wave_stop_reason().is_none());
+    let issued = book.all().filter(|entry| entry.row.signed_at.is_some() && !entry.is_stopped_before_start());
     let mut orders: Vec<_> = issued
         .filter_map(|entry| match &entry.body {
             Body::Stack(stack) if stack.action.changes_files() => Some((entry, stack)),

@@ -107,7 +107,7 @@ impl Orders {
         let is_open_on_node = |entry: &TrackedOrder| {
             entry.row.signed_at.is_some()
                 && may_need_files(entry, now)
-                && !entry.is_unstarted_wave()
+                && !entry.withholds_from(node)
                 && entry.targets_node(node)
                 && !entry.node_stage(node, now, |node: &NodeId| self.fleet.contains_node(node)).is_finished()
         };

@@ -6,9 +6,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use lucia_people::api::audit::{AuditActor, AuditEntry};
+use lucia_people::api::jobs::{NodeProgress, ProgressView};
+use lucia_people::api::order_state::NodeStage;
 use lucia_people::api::owner_api::DraftForm;
 use lucia_people::api::uploads::release_option;
-use lucia_people::api::waves::{BadPlan, RolloutDrafts, RolloutForm, WaveRules, WaveState, WaveView, split_into_waves};
+use lucia_people::api::waves::{
+    BadPlan, RolloutDrafts, RolloutForm, WaveRules, WaveState, WaveView, count_waves, plan_orders,
+};
 use lucia_people::text::display::actor_display_name;
 use lucia_people::text::name_order::natural_sort_key;
 use lucia_proto::base::actions::AuditAction;
@@ -22,18 +26,18 @@ use lucia_proto::pki::key::VerificationCode;
 use super::Orders;
 use super::book::OrderBook;
 use super::progress::TrackedOrder;
-use super::wave_gate::{WaveGate, evaluate_gate, second_signature_wait_reason};
+use super::wave_gate::{LastHeard, WaveGate, evaluate_gate, second_signature_wait_reason};
 use crate::lock::lock;
 use crate::parts::audit::{AuditedChange, Requester};
 use crate::refusal::Refusal;
 use crate::store::audited::Store;
-use crate::store::drafts::{NODES_NAMED, WavePhase, WaveRow, WaveStop};
+use crate::store::drafts::{NODES_NAMED, SharedWaves, WavePhase, WaveRow, WaveStop};
 
 fn bad_plan_refusal(reason: BadPlan) -> Refusal {
     Refusal::invalid_input(format!("Cannot plan the rollout: {reason}."))
 }
 
-fn check_rollout_plan(waves: &[TrackedOrder], rules: WaveRules, now: UnixTime) -> Result<(), Refusal> {
+fn check_rollout_plan(waves: &[TrackedOrder], form: &RolloutDrafts, now: UnixTime) -> Result<(), Refusal> {
     let first = waves.first().ok_or_else(|| bad_plan_refusal(BadPlan::Empty))?;
     let is_alike = |wave: &TrackedOrder| wave.body == first.body && wave.head.owner == first.head.owner;
     if !first.kind().is_job() || !waves.iter().all(is_alike) {
@@ -44,7 +48,14 @@ fn check_rollout_plan(waves: &[TrackedOrder], rules: WaveRules, now: UnixTime) -
         return Err(Refusal::invalid_input(format!("Node {node} is in more than one wave.")));
     }
     let valid_for = waves.iter().filter_map(TrackedOrder::not_after).min().map_or(Duration::MAX, |end| end.since(now));
-    rules.check_plan(waves.len(), seen.len(), valid_for).map_err(bad_plan_refusal)
+    form.check_waves(&Vec::from_iter(waves.iter().map(|wave| wave.head.nodes.len()))).map_err(bad_plan_refusal)?;
+    form.rules.check_plan(form.wave_count(), valid_for).map_err(bad_plan_refusal)
+}
+
+fn shared_waves(form: &RolloutDrafts, place: usize) -> Option<SharedWaves> {
+    let before: usize = form.wave_of_node.iter().take(place).map(|waves| count_waves(waves)).sum();
+    let (before, total) = (before.try_into().ok()?, form.wave_count().try_into().ok()?);
+    Some(SharedWaves { of_node: form.wave_of_node.get(place)?.clone(), started: 0, before, total })
 }
 
 impl OrderBook {
@@ -77,22 +88,29 @@ impl Orders {
     /// # Errors
     /// As [`Self::add_draft`]; `invalid_onboarding_request` for a plan that cannot work.
     pub fn add_rollout(&self, form: RolloutDrafts, requester: &Requester) -> Result<VerificationCode, Refusal> {
-        let RolloutDrafts { drafts, rules } = form.with_all_bodies();
-        let orders: Vec<OrderId> = drafts.iter().map(|draft| OrderId::from_head_json(&draft.head_json)).collect();
+        let form = form.with_all_bodies();
+        let orders: Vec<OrderId> = form.drafts.iter().map(|draft| OrderId::from_head_json(&draft.head_json)).collect();
         let first = *orders.first().ok_or_else(|| bad_plan_refusal(BadPlan::Empty))?;
         let act = AuditedChange { order_id: Some(first), ..AuditedChange::new(AuditAction::DraftAdded, None) };
         self.audit.run_audited(requester, &act, || {
             let now = self.clock.now();
-            let waves = drafts
-                .into_iter()
-                .map(|draft| self.validate_new_draft(draft, requester, now))
+            let waves = form
+                .drafts
+                .iter()
+                .map(|draft| self.validate_new_draft(draft.clone(), requester, now))
                 .collect::<Result<Vec<_>, _>>()?;
-            check_rollout_plan(&waves, rules, now)?;
-            let wave = WaveRow { orders, rules, former_ended_at: None, phase: WavePhase::NotStarted };
+            check_rollout_plan(&waves, &form, now)?;
+            let wave = WaveRow {
+                orders,
+                rules: form.rules,
+                former_ended_at: None,
+                phase: WavePhase::NotStarted,
+                shared: None,
+            };
             let mut book = lock(&self.book);
             let new: Vec<&OrderId> = wave.orders.iter().filter(|id| book.get(id).is_none()).collect();
             for (number, mut entry) in (1..).zip(waves) {
-                entry.row.wave = Some(wave.clone());
+                entry.row.wave = Some(WaveRow { shared: shared_waves(&form, number - 1), ..wave.clone() });
                 // The audit entry commits with the last wave, since any of them may be refused.
                 let store = || self.store_draft(&mut book, entry, now);
                 if let Err(refusal) = if number == wave.orders.len() { store() } else { Store::without_entries(store) }
@@ -106,7 +124,7 @@ impl Orders {
         })
     }
 
-    /// Splits nodes into waves and drafts an order for each.
+    /// Splits nodes into waves and drafts their orders.
     ///
     /// # Errors
     /// As [`Self::add_rollout`].
@@ -117,13 +135,14 @@ impl Orders {
     ) -> Result<VerificationCode, Refusal> {
         let (first, then) =
             (form.first.parse().map_err(bad_plan_refusal)?, form.then.parse().map_err(bad_plan_refusal)?);
-        let waves = split_into_waves(&form.nodes, first, then).map_err(bad_plan_refusal)?;
-        let lifetime = form.rules.default_lifetime(form.kind, waves.len());
-        let drafts = waves.into_iter().map(|nodes| {
-            let wave = DraftForm { kind: form.kind, nodes: nodes.to_vec(), body: form.body.clone(), seen_labels: None };
+        let plan = plan_orders(&form.nodes, first, then).map_err(bad_plan_refusal)?;
+        let wave_count = plan.iter().map(|order| count_waves(&order.wave_of_node)).sum();
+        let lifetime = form.rules.default_lifetime(form.kind, wave_count);
+        let draft = |nodes| {
+            let wave = DraftForm { kind: form.kind, nodes, body: form.body.clone(), seen_labels: None };
             self.build_draft(wave, lifetime, requester)
-        });
-        self.add_rollout(RolloutDrafts { drafts: drafts.collect::<Result<_, _>>()?, rules: form.rules }, requester)
+        };
+        self.add_rollout(RolloutDrafts::from_plan(plan, form.rules, draft)?, requester)
     }
 
     pub(crate) fn rollout_rules_and_orders(
@@ -172,19 +191,27 @@ impl Orders {
     }
 
     fn evaluate_wave_gate(&self, book: &OrderBook, id: OrderId, wave: &WaveRow, now: UnixTime) -> WaveGate {
-        evaluate_gate(id, wave, |id| book.get(id), self, |node| self.fleet.last_seen(node), now)
+        let last_heard = |node: &NodeId| {
+            let has_answered = lock(&self.delivery).has_answered_probe(node, (id, wave.started_count()));
+            LastHeard { at: self.fleet.last_seen(node), has_answered }
+        };
+        evaluate_gate(id, wave, |id| book.get(id), self, last_heard, now)
     }
 
     /// Starts or stops each wave whose turn has come. A failed write is retried at the next tick.
     pub(super) fn advance_waves(&self, book: &mut OrderBook, now: UnixTime) {
         let waiting: Vec<OrderId> =
             book.all().filter_map(|entry| entry.wave_if_waiting(now).map(|_| entry.id)).collect();
+        let started = |book: &OrderBook| {
+            waiting.iter().filter_map(|id| book.get(id)?.row.wave.as_ref()).map(WaveRow::started_count).sum::<usize>()
+        };
+        let before = started(book);
         if let Err(refusal) = waiting.iter().try_for_each(|id| self.advance_wave(book, *id, now)) {
             tracing::warn!("cannot advance a rollout: {refusal}");
         }
+        lock(&self.delivery).retain_probes(|id| waiting.binary_search(id).is_ok());
         // Once for all of them, because each rebuild covers every waiting order.
-        let mut waves = waiting.iter().filter_map(|id| book.get(id)?.row.wave.as_ref());
-        if waves.any(|wave| wave.phase == WavePhase::Started) {
+        if started(book) > before {
             self.rebuild_delivery_index(book);
         }
     }
@@ -192,14 +219,17 @@ impl Orders {
     fn advance_wave(&self, book: &mut OrderBook, id: OrderId, now: UnixTime) -> Result<(), Refusal> {
         let Some(wave) = book.get(&id).and_then(|entry| entry.wave_if_waiting(now)).cloned() else { return Ok(()) };
         match self.evaluate_wave_gate(book, id, &wave, now) {
-            WaveGate::Unsigned
-            | WaveGate::Behind
-            | WaveGate::Running(_)
-            | WaveGate::Paused(_)
-            | WaveGate::AwaitingHeartbeats(_) => {}
-            WaveGate::PreviousEnded => book.write_wave(&id, WaveRow { former_ended_at: Some(now), ..wave })?,
+            WaveGate::Unsigned | WaveGate::Behind | WaveGate::Running(_) | WaveGate::Paused(_) => {}
+            WaveGate::AwaitingHeartbeats(nodes) => {
+                let mut delivery = lock(&self.delivery);
+                nodes.iter().for_each(|node| delivery.probe(node, (id, wave.started_count())));
+            }
+            WaveGate::PreviousEnded => {
+                book.write_wave(&id, WaveRow { former_ended_at: Some(now), ..wave })?;
+                self.waves_due.notify_one();
+            }
             WaveGate::Start => {
-                book.write_wave(&id, WaveRow { phase: WavePhase::Started, ..wave })?;
+                book.write_wave(&id, wave.with_next_wave_started())?;
                 tracing::info!(order = %id, "a wave has started");
                 self.supersede_earlier_orders(book, &id, now)?;
             }
@@ -216,9 +246,18 @@ impl Orders {
     /// An order's place in its rollout, and why it has not started.
     pub(super) fn wave_view(&self, book: &OrderBook, entry: &TrackedOrder, now: UnixTime) -> Option<WaveView> {
         let wave = entry.row.wave.as_ref()?;
-        let (rollout, before) =
+        let (rollout, place) =
             (wave.orders.first()?.verification_code(), wave.orders.iter().position(|id| *id == entry.id)?);
-        let former = before.checked_sub(1).and_then(|at| book.get(wave.orders.get(at)?));
+        let (before, total) = wave
+            .shared
+            .as_ref()
+            .map_or((place, wave.orders.len()), |shared| (shared.before as usize, shared.total as usize));
+        let before = before + wave.started_count().min(wave.wave_count() - 1);
+        let former = if entry.is_unstarted_wave() {
+            place.checked_sub(1).and_then(|at| book.get(wave.orders.get(at)?))
+        } else {
+            Some(entry)
+        };
         let names = |nodes: &[NodeId]| self.describe_blocked_nodes(nodes, nodes.len(), former);
         let stopped = |why: &str| (WaveState::Stopped, Some(why.to_owned()));
         let (state, why) = match &wave.phase {
@@ -255,13 +294,40 @@ impl Orders {
                 (WaveState::Waiting, Some(why))
             }
         };
-        Some(WaveView {
-            rollout,
-            number: (before + 1).try_into().ok()?,
-            of: wave.orders.len().try_into().ok()?,
-            state,
-            why,
-        })
+        Some(WaveView { rollout, number: (before + 1).try_into().ok()?, of: total.try_into().ok()?, state, why })
+    }
+
+    /// Splits an order's progress into that of its waves.
+    pub(crate) fn split_by_wave(&self, mut view: ProgressView) -> Result<Vec<ProgressView>, Refusal> {
+        let book = lock(&self.book);
+        let entry = book.find_including_archive(&view.order.verification_code())?;
+        let shared = entry.as_ref().and_then(|entry| entry.row.wave.as_ref()?.shared.as_ref());
+        let (Some(entry), Some(shared), Some(next)) = (&entry, shared, view.wave.clone()) else {
+            return Ok(vec![view]);
+        };
+        let mut waves = vec![Vec::new(); count_waves(&shared.of_node)];
+        for node in std::mem::take(&mut view.nodes) {
+            if let Some(wave) = waves.get_mut(entry.wave_of(&node.node_id)) {
+                wave.push(node);
+            }
+        }
+        let to_view = |(number, nodes): (u32, Vec<NodeProgress>)| {
+            let (state, why) = match next.state {
+                _ if number < next.number => (WaveState::Started, None),
+                WaveState::Waiting if number > next.number => {
+                    (next.state, Some(format!("Waiting for wave {}.", number - 1)))
+                }
+                state => (state, next.why.clone()),
+            };
+            let of_nodes = NodeStage::order_state(nodes.iter().map(|node| node.stage));
+            ProgressView {
+                state: of_nodes.filter(|_| entry.row.signed_at.is_some()).unwrap_or(view.state),
+                wave: Some(WaveView { number, state, why, ..next.clone() }),
+                nodes,
+                ..view.clone()
+            }
+        };
+        Ok((shared.before + 1..).zip(waves).map(to_view).collect())
     }
 
     fn describe_wave_stop(&self, book: &OrderBook, wave: &WaveRow, reason: &WaveStop) -> String {

@@ -3,7 +3,7 @@
 use lucia_proto::pki::key::VerificationCode;
 use serde::{Deserialize, Serialize};
 
-/// An order's place in its rollout.
+/// A wave's place in its rollout. An order that has several is described by the first that has not started, or the last.
 #[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]

@@ -1,5 +1,8 @@
-//! Rollouts: a job in waves. Each wave is an order, and the controller holds it back until its turn.
+//! Rollouts: a job in waves. The controller holds each wave back until its turn.
+//!
+//! Each wave is an order. Beyond [`WAVES_MAX`], consecutive waves share one, so that their number has no limit.
 
+use std::collections::BTreeSet;
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -15,16 +18,14 @@ use crate::api::jobs::{NodeProgress, ProgressView};
 use crate::api::order_state::{DraftState, JobVerdict, NodeStage};
 pub use crate::api::wave_view::{WaveState, WaveView};
 
-/// The maximum number of waves in a rollout, unless its nodes need more orders than that.
+/// Up to this many waves have an order each.
 pub const WAVES_MAX: usize = 20;
 /// The maximum number of nodes in a rollout.
 pub const ROLLOUT_NODES_MAX: usize = 40 * ORDER_NODES_MAX;
-/// The maximum number of waves in the largest rollout.
-pub const ROLLOUT_ORDERS_MAX: usize = max_waves(ROLLOUT_NODES_MAX);
+/// The maximum number of orders in the largest rollout.
+pub const ROLLOUT_ORDERS_MAX: usize = max_orders(ROLLOUT_NODES_MAX);
 /// Size of the largest [`RolloutDrafts`], in which each head takes up to 20 KiB.
 pub const ROLLOUT_BODY_MAX: usize = 1024 * 1024;
-/// The minimum time that a plan must allow for each wave but the last.
-const WAVE_MIN: Duration = Duration::from_secs(60);
 /// The time that a rollout's usual lifetime allows for each wave. Enough for a slow reboot.
 const WAVE_USUAL: Duration = Duration::from_secs(15 * 60);
 
@@ -42,9 +43,12 @@ pub enum BadPlan {
     /// Over [`ROLLOUT_NODES_MAX`].
     #[error("that is {0} nodes, and the limit is {ROLLOUT_NODES_MAX}; choose fewer by their labels")]
     TooManyNodes(usize),
-    /// The number of waves, and the limit for that many nodes.
-    #[error("that makes {0} waves, and the limit is {1}; use larger waves")]
-    TooManyWaves(usize, usize),
+    /// The number of orders, and the limit for that many nodes.
+    #[error("that is {0} orders, and the limit is {1}; let waves share an order")]
+    TooManyOrders(usize, usize),
+    /// See [`RolloutDrafts::wave_of_node`].
+    #[error("each draft needs a wave for each of its nodes, counted from 0 without a gap")]
+    Numbering,
     /// `stop_after` is 0.
     #[error("the number of failures to stop after must be at least 1")]
     StopAfter,
@@ -83,27 +87,61 @@ impl WaveSize {
     }
 }
 
-/// Splits nodes into waves, keeping their order. No wave has more nodes than an order can name.
-///
-/// # Errors
-/// No nodes, or too many nodes or waves.
-pub fn split_into_waves<T>(nodes: &[T], first_size: WaveSize, later_size: WaveSize) -> Result<Vec<&[T]>, BadPlan> {
-    let (head, rest) = nodes.split_at(first_size.node_count(nodes.len()).min(nodes.len()));
-    let waves: Vec<_> = std::iter::once(head).chain(rest.chunks(later_size.node_count(nodes.len()))).collect();
-    check_size(waves.len(), nodes.len()).map(|()| waves)
+/// The nodes of one order of a rollout.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PlannedOrder<T> {
+    /// Sorted, as its head has them.
+    pub nodes: Vec<T>,
+    /// Which of this order's waves each is in, from 0.
+    pub wave_of_node: Vec<u16>,
 }
 
-/// A large fleet may have a small first wave, and as many full orders as the other nodes need.
-const fn max_waves(node_count: usize) -> usize {
-    let needed = 1 + node_count.div_ceil(ORDER_NODES_MAX);
+/// Returns how many waves share an order.
+#[must_use]
+pub fn count_waves(wave_of_node: &[u16]) -> usize {
+    wave_of_node.iter().max().map_or(1, |last| usize::from(*last) + 1)
+}
+
+/// Splits nodes into waves, keeping their order, and puts the waves into orders. No wave has more nodes than an order
+/// can name.
+///
+/// # Errors
+/// No nodes, or too many.
+pub fn plan_orders<T: Clone + Ord>(
+    nodes: &[T],
+    first_size: WaveSize,
+    later_size: WaveSize,
+) -> Result<Vec<PlannedOrder<T>>, BadPlan> {
+    check_size(1, nodes.len())?;
+    let (head, rest) = nodes.split_at(first_size.node_count(nodes.len()).min(nodes.len()));
+    let waves: Vec<_> = std::iter::once(head).chain(rest.chunks(later_size.node_count(nodes.len()))).collect();
+    let mut orders: Vec<Vec<(T, u16)>> = Vec::new();
+    for wave in &waves {
+        let shared = orders.pop_if(|last| waves.len() > WAVES_MAX && last.len() + wave.len() <= ORDER_NODES_MAX);
+        let mut order = shared.unwrap_or_default();
+        let number = order.last().map_or(0, |(_, former)| former + 1);
+        order.extend(wave.iter().map(|node| (node.clone(), number)));
+        orders.push(order);
+    }
+    let sort = |mut order: Vec<(T, u16)>| {
+        order.sort();
+        let (nodes, wave_of_node) = order.into_iter().unzip();
+        PlannedOrder { nodes, wave_of_node }
+    };
+    Ok(orders.into_iter().map(sort).collect())
+}
+
+/// Shared orders are more than half full, except for the first and the last.
+const fn max_orders(node_count: usize) -> usize {
+    let needed = 2 + node_count / (ORDER_NODES_MAX / 2 + 1);
     if needed > WAVES_MAX { needed } else { WAVES_MAX }
 }
 
-const fn check_size(wave_count: usize, node_count: usize) -> Result<(), BadPlan> {
+const fn check_size(order_count: usize, node_count: usize) -> Result<(), BadPlan> {
     match node_count {
         0 => Err(BadPlan::Empty),
         _ if node_count > ROLLOUT_NODES_MAX => Err(BadPlan::TooManyNodes(node_count)),
-        _ if wave_count > max_waves(node_count) => Err(BadPlan::TooManyWaves(wave_count, max_waves(node_count))),
+        _ if order_count > max_orders(node_count) => Err(BadPlan::TooManyOrders(order_count, max_orders(node_count))),
         _ => Ok(()),
     }
 }
@@ -142,16 +180,15 @@ impl WaveRules {
         (1..wave_count).map(|_| self.pause_between_waves() + per_wave).sum()
     }
 
-    /// Checks that this many waves can start while their orders are valid.
+    /// Checks that the pauses between this many waves end while their orders are valid.
     ///
     /// # Errors
     /// See [`BadPlan`].
-    pub fn check_plan(self, wave_count: usize, node_count: usize, valid_for: Duration) -> Result<(), BadPlan> {
-        check_size(wave_count, node_count)?;
+    pub fn check_plan(self, wave_count: usize, valid_for: Duration) -> Result<(), BadPlan> {
         if self.stop_after == 0 {
             return Err(BadPlan::StopAfter);
         }
-        let needed = self.time_until_last_wave(wave_count, WAVE_MIN);
+        let needed = self.time_until_last_wave(wave_count, Duration::from_secs(1));
         if needed > valid_for { Err(BadPlan::TooLong(valid_for)) } else { Ok(()) }
     }
 }
@@ -161,14 +198,52 @@ impl WaveRules {
 #[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct RolloutDrafts {
-    /// One draft of a job for each wave, with the same owner and body, and no node twice. An empty body
+    /// The drafts of one job in the order of their waves, with the same owner and body, and no node twice. An empty body
     /// stands for that of the first wave.
     pub drafts: Vec<Draft>,
+    /// For each draft, which of its waves each of its nodes is in, from 0. If absent, each draft is one wave.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub wave_of_node: Vec<Vec<u16>>,
     /// When the next wave starts.
     pub rules: WaveRules,
 }
 
 impl RolloutDrafts {
+    /// Drafts each planned order.
+    ///
+    /// # Errors
+    /// Those of `draft`.
+    pub fn from_plan<E>(
+        plan: Vec<PlannedOrder<NodeId>>,
+        rules: WaveRules,
+        draft: impl FnMut(Vec<NodeId>) -> Result<Draft, E>,
+    ) -> Result<Self, E> {
+        let (nodes, mut wave_of_node): (Vec<_>, Vec<_>) =
+            plan.into_iter().map(|order| (order.nodes, order.wave_of_node)).unzip();
+        if wave_of_node.iter().all(|waves| count_waves(waves) == 1) {
+            wave_of_node.clear();
+        }
+        Ok(Self { drafts: nodes.into_iter().map(draft).collect::<Result<_, _>>()?, wave_of_node, rules })
+    }
+
+    /// Returns how many waves it has.
+    #[must_use]
+    pub fn wave_count(&self) -> usize {
+        self.wave_of_node.iter().map(|waves| count_waves(waves)).sum::<usize>().max(self.drafts.len())
+    }
+
+    /// Checks it against the number of nodes that each draft names.
+    ///
+    /// # Errors
+    /// See [`BadPlan`].
+    pub fn check_waves(&self, node_counts: &[usize]) -> Result<(), BadPlan> {
+        check_size(node_counts.len(), node_counts.iter().sum())?;
+        let has_no_gap = |waves: &Vec<u16>| waves.iter().collect::<BTreeSet<_>>().len() == count_waves(waves);
+        let is_numbered = self.wave_of_node.iter().map(Vec::len).eq(node_counts.iter().copied())
+            && self.wave_of_node.iter().all(has_no_gap);
+        if is_numbered || self.wave_of_node.is_empty() { Ok(()) } else { Err(BadPlan::Numbering) }
+    }
+
     /// Returns the form to send: a long script once per wave would not fit.
     #[must_use]
     pub fn without_repeated_bodies(&self) -> Self {
@@ -225,7 +300,7 @@ pub struct RolloutView {
     pub code: VerificationCode,
     /// When the next wave starts.
     pub rules: WaveRules,
-    /// Its waves in order, except any that are no longer stored.
+    /// Its waves in order, except any that are no longer stored. Several may have the same order.
     pub waves: Vec<ProgressView>,
 }
 
@@ -291,7 +366,7 @@ mod tests {
         assert_eq!(minutes(OrderKind::Exec, 3), 24 * 60);
         let together = WaveRules { all_at_once: true, ..rules };
         assert_eq!(together.default_lifetime(OrderKind::Restart, 40), Duration::from_secs(3600));
-        assert_eq!(together.check_plan(40, 20_000, Duration::from_secs(60)), Ok(()));
+        assert_eq!(together.check_plan(40, Duration::from_secs(60)), Ok(()));
     }
 
     #[test]
@@ -341,16 +416,29 @@ mod tests {
             (3, "9", "1", Ok(vec![3])),
             (600, "1", "100%", Ok(vec![1, 512, 87])),
             (20, "1", "1", Ok(vec![1; 20])),
-            (21, "1", "1", Err(BadPlan::TooManyWaves(21, 20))),
+            (21, "1", "1", Ok(vec![1; 21])),
+            (20_480, "1", "1", Ok(vec![1; 20_480])),
+            (20_480, "256", "257", Ok([vec![256], vec![257; 78], vec![178]].concat())),
             (20_480, "1", "100%", Ok([vec![1], vec![512; 39], vec![511]].concat())),
-            (20_000, "1", "2%", Err(BadPlan::TooManyWaves(51, 41))),
+            (20_000, "1", "2%", Ok([vec![1], vec![400; 49], vec![399]].concat())),
             (20_481, "100%", "100%", Err(BadPlan::TooManyNodes(20_481))),
             (0, "1", "1", Err(BadPlan::Empty)),
         ] {
-            let nodes: Vec<u32> = (0..count).collect();
-            let waves = split_into_waves(&nodes, first.parse().unwrap(), then.parse().unwrap());
+            let nodes: Vec<u32> = (0..count).rev().collect();
+            let plan = plan_orders(&nodes, first.parse().unwrap(), then.parse().unwrap());
+            for orders in plan.iter() {
+                assert_eq!(check_size(orders.len(), nodes.len()), Ok(()));
+                assert!(orders.iter().all(|order| order.nodes.len() <= ORDER_NODES_MAX && order.nodes.is_sorted()));
+            }
+            let waves_of = |order: &PlannedOrder<u32>| {
+                let mut waves = vec![Vec::new(); count_waves(&order.wave_of_node)];
+                let numbered = order.nodes.iter().zip(&order.wave_of_node).rev();
+                numbered.for_each(|(node, wave)| waves[usize::from(*wave)].push(*node));
+                waves
+            };
+            let waves = plan.map(|orders| Vec::from_iter(orders.iter().flat_map(waves_of)));
             assert!(waves.iter().all(|waves| waves.concat() == nodes));
-            assert_eq!(waves.map(|waves| waves.iter().map(|wave| wave.len()).collect()), expected);
+            assert_eq!(waves.map(|waves| waves.iter().map(Vec::len).collect()), expected);
         }
         for text in ["", "0", "0%", "101%", "-1", "%", "1.5"] {
             assert_eq!(text.parse::<WaveSize>(), Err(BadPlan::Size), "{text}");

@@ -212,6 +212,7 @@ fn largest_rollouts_fit_until_the_shared_surplus_is_used() {
         let waves: Vec<_> =
             drafts.map(|draft| orders.validate_new_draft(draft, &person(&fleet, author), fleet.now).unwrap()).collect();
         let row = WaveRow {
+            shared: None,
             orders: waves.iter().map(|wave| wave.id).collect(),
             rules: WaveRules { pause_seconds: 0, stop_after: 1, all_at_once: true },
             former_ended_at: None,
@@ -223,7 +224,7 @@ fn largest_rollouts_fit_until_the_shared_surplus_is_used() {
         });
         stored.count()
     };
-    // Each takes 17 of the 80, which leaves 12 for the fifth.
-    assert_eq!([0, 1, 2, 3, 4, 5].map(stored_waves), [41, 41, 41, 41, 24 + 12, 24]);
+    // The first takes 57 of the 80, which leaves 23 for the second.
+    assert_eq!([0, 1, 2, 3, 4, 5].map(stored_waves), [81, 24 + 23, 24, 24, 24, 24]);
     assert_refused(orders.add_draft(nth_draft(&fleet, 999), &person(&fleet, 0)), Code::RegistryFull, "owner:p0");
 }

@@ -3,15 +3,24 @@
 use lucia_durable::crash_point::crash_at;
 use lucia_people::api::audit::AuditVia;
 use lucia_people::api::waves::{RolloutDrafts, RolloutForm, WaveRules, WaveState};
+use lucia_proto::base::ids::NodeId;
 use lucia_proto::orders::{Body, InstallUpdates, UpdateScope};
 
 use super::*;
 
 const AT_ONCE: WaveRules = WaveRules { pause_seconds: 0, stop_after: 1, all_at_once: false };
 
+fn ids(nodes: &[Machine]) -> Vec<NodeId> {
+    nodes.iter().map(|node| node.id().clone()).collect()
+}
+
 impl JobFixture {
     pub(super) fn add_nodes(&self, count: u8) -> Vec<Machine> {
-        let nodes: Vec<_> = (10..10 + count).map(|number| self.world.node(number)).collect();
+        let nodes: Vec<_> = (10..10 + count)
+            // One source may discover only twenty machines in a second.
+            .inspect(|number| self.world.advance((*number >= 25).into()))
+            .map(|number| self.world.node(number))
+            .collect();
         self.nodes_offered_an_order(&nodes);
         self.world.parts.flush();
         nodes
@@ -35,19 +44,22 @@ impl JobFixture {
 
     /// Drafts waves of one node, then a quarter each.
     fn draft_rollout(&self, nodes: &[Machine], rules: WaveRules) -> Result<Vec<OrderId>, Refusal> {
+        self.draft_waves(ids(nodes), "25%", rules)
+    }
+
+    fn draft_waves(&self, nodes: Vec<NodeId>, then: &str, rules: WaveRules) -> Result<Vec<OrderId>, Refusal> {
         let by = Requester::Owner {
             id: self.fleet.alice.id.clone(),
             name: "alice".parse().unwrap(),
             from: self.node.from,
             via: AuditVia::Session,
         };
-        let nodes = nodes.iter().map(|node| node.id().clone()).collect();
         let form = RolloutForm {
             nodes,
             kind: OrderKind::InstallUpdates,
             body: Body::InstallUpdates(InstallUpdates { scope: UpdateScope::All, held_too: false }).to_text().unwrap(),
             first: "1".into(),
-            then: "25%".into(),
+            then: then.into(),
             rules,
         };
         let code = self.world.parts.orders.add_rollout_from_form(&form, &by)?;
@@ -113,6 +125,78 @@ fn rollout_advances_by_wave_until_a_failure() {
 }
 
 #[test]
+fn many_waves_share_an_order_and_need_no_tick() {
+    let mut story = JobFixture::new();
+    let nodes = story.add_nodes(30);
+    let waves = story.draft_waves(ids(&nodes), "1", AT_ONCE).unwrap();
+    let (order, code) = (waves[0], waves[0].verification_code());
+    assert_eq!(waves, [order; 30]);
+    story.sign(&order).unwrap();
+    let offered = |story: &JobFixture| {
+        let gets = |node| {
+            story.beat_as(node, 1, &up_to_date_report(&story.fleet)).orders.is_some_and(|reply| reply.order.is_some())
+        };
+        Vec::from_iter((0..nodes.len()).filter(|at| gets(&nodes[*at])))
+    };
+    // The clock stands still, so only an answer to the gate's request can count as a heartbeat after the wave.
+    for at in 0..24 {
+        assert_eq!(offered(&story), [at]);
+        // A result from a wave that has not started counts for nothing.
+        story.finish(&nodes[at..at + 2], order, 0);
+        (0..2).for_each(|_| story.world.parts.orders.start_due_waves());
+        story.assert_wave(order, WaveState::Waiting, "not confirmed yet");
+        assert!(offered(&story).is_empty());
+        story.world.parts.orders.start_due_waves();
+        if at == 11 {
+            story.world.parts.flush();
+            story = story.restart();
+        }
+    }
+    story.finish(&nodes[24..25], order, 1);
+    assert!(story.next_wave(&nodes).is_empty());
+    let view = story.world.parts.jobs.rollout_view(&code).unwrap();
+    let shown = |wave: &lucia_people::api::jobs::ProgressView| {
+        (wave.nodes[0].node_id.clone(), wave.state, wave.wave.as_ref().map(|wave| (wave.number, wave.of, wave.state)))
+    };
+    let expected = (1..).zip(&nodes).map(|(number, node)| {
+        let (state, wave) = match number {
+            ..25 => (DraftState::Done, WaveState::Started),
+            25 => (DraftState::Failed, WaveState::Started),
+            _ => (DraftState::Stopped, WaveState::Stopped),
+        };
+        (node.id().clone(), state, Some((number, 30, wave)))
+    });
+    assert_eq!(Vec::from_iter(view.waves.iter().map(shown)), Vec::from_iter(expected));
+    let retry = view.retry_plan().unwrap();
+    assert_eq!((retry.nodes.len(), retry.first, retry.then, story.state(order)), (6, 1, 1, DraftState::Failed));
+}
+
+#[test]
+fn canceling_shared_waves_spares_the_started_one() {
+    let story = JobFixture::new();
+    let nodes = story.add_nodes(21);
+    let order = story.draft_waves(ids(&nodes), "1", AT_ONCE).unwrap()[0];
+    story.sign(&order).unwrap();
+    story.world.parts.orders.cancel_rollout(&order.verification_code(), ROOT).unwrap();
+    assert_eq!((story.next_wave(&nodes), story.state(order)), (vec![0], DraftState::Signed));
+    story.finish(&nodes[..1], order, 0);
+    assert_eq!((story.next_wave(&nodes), story.state(order)), (vec![], DraftState::Stopped));
+}
+
+#[test]
+fn gate_wakes_the_nodes_that_it_waits_for() {
+    let story = JobFixture::new();
+    let nodes = [story.node.id().clone(), story.second_node().id().clone()];
+    let waves = story.draft_waves(nodes.to_vec(), "1", AT_ONCE).unwrap();
+    waves.iter().try_for_each(|wave| story.sign(wave)).unwrap();
+    assert_eq!(story.beat(&[]), Some(waves[0]));
+    story.report_end(waves[0], 0, "");
+    assert!(!story.is_woken_at_once());
+    (0..2).for_each(|_| story.world.parts.orders.start_due_waves());
+    assert!(story.is_woken_at_once());
+}
+
+#[test]
 fn failures_accumulate_and_success_needs_a_heartbeat() {
     let story = JobFixture::new();
     let nodes = story.add_nodes(4);
@@ -167,7 +251,10 @@ fn a_plan_that_cannot_work_is_refused_whole() {
     let draft = |nodes: &[&Machine]| story.draft(OrderKind::InstallUpdates, nodes);
     let (one, two, invalid) = (draft(&[&story.node]), draft(&[&other]), Code::InvalidOnboardingRequest);
     let add = |second: &Draft, rules| {
-        refusal_code(orders.add_rollout(RolloutDrafts { drafts: vec![one.clone(), second.clone()], rules }, ROOT))
+        refusal_code(orders.add_rollout(
+            RolloutDrafts { drafts: vec![one.clone(), second.clone()], wave_of_node: Vec::new(), rules },
+            ROOT,
+        ))
     };
     orders.add_draft(two.clone(), ROOT).unwrap();
     for (second, rules, expected) in [
@@ -206,7 +293,11 @@ fn every_job_and_nothing_else_runs_in_waves() {
         story.upload(b"archive").unwrap();
         let drafts: Vec<_> = nodes.iter().map(|node| story.draft(kind, &[node])).collect();
         let waves: Vec<_> = drafts.iter().map(|draft| OrderId::from_head_json(&draft.head_json)).collect();
-        let added = story.world.parts.orders.add_rollout(RolloutDrafts { drafts, rules: AT_ONCE }, ROOT);
+        let added = story
+            .world
+            .parts
+            .orders
+            .add_rollout(RolloutDrafts { drafts, wave_of_node: Vec::new(), rules: AT_ONCE }, ROOT);
         assert_eq!(added.is_ok(), kind.is_job(), "{kind:?}");
         if kind.is_job() {
             waves.iter().for_each(|wave| story.sign(wave).unwrap());
@@ -265,7 +356,12 @@ fn ten_node_rollout_stops_at_the_first_rollback() {
     let groups = [&nodes[..1], &nodes[1..4], &nodes[4..7], &nodes[7..]];
     let drafts = groups.map(|group| story.draft(OrderKind::UpdateAgent, &group.iter().collect::<Vec<_>>())).to_vec();
     let waves: Vec<_> = drafts.iter().map(|draft| OrderId::from_head_json(&draft.head_json)).collect();
-    story.world.parts.orders.add_rollout(RolloutDrafts { drafts, rules: AT_ONCE }, ROOT).unwrap();
+    story
+        .world
+        .parts
+        .orders
+        .add_rollout(RolloutDrafts { drafts, wave_of_node: Vec::new(), rules: AT_ONCE }, ROOT)
+        .unwrap();
     waves.iter().for_each(|wave| story.sign(wave).unwrap());
     assert_eq!(story.next_wave(&nodes), [0]);
     assert!(story.download(&nodes[0], waves[0], b"archive").is_ok());
@@ -291,7 +387,12 @@ fn stopped_stack_rollout_is_withheld_and_replaces_nothing() {
     let earlier = story.deploy("earlier", &nodes[2]);
     let drafts: Vec<_> = nodes.iter().map(|node| story.deploy_draft("broken", node)).collect();
     let waves: Vec<_> = drafts.iter().map(|draft| OrderId::from_head_json(&draft.head_json)).collect();
-    story.world.parts.orders.add_rollout(RolloutDrafts { drafts, rules: AT_ONCE }, ROOT).unwrap();
+    story
+        .world
+        .parts
+        .orders
+        .add_rollout(RolloutDrafts { drafts, wave_of_node: Vec::new(), rules: AT_ONCE }, ROOT)
+        .unwrap();
     waves.iter().for_each(|wave| story.sign(wave).unwrap());
     assert_eq!(story.next_wave(&nodes[..2]), [0]);
     story.finish(&nodes[..1], waves[0], 1);
