@@ -122,9 +122,36 @@ async function follow(mine, node, body) {
 }
 
 function describeLimit({ lines, more }, body) {
-  if (more) return 'Only the newest 96 KiB fit. For earlier lines, choose a custom time and set Until.';
+  if (more) return 'Only the newest 96 KiB fit.';
   if (lines.length === 0) return `No lines of ${body.source} match.`;
   return body.since && lines.length >= body.lines ? `These are the newest ${lines.length} lines of that time. Raise Lines to see more.` : '';
+}
+
+// The request for the next page of the chosen time, oldest first.
+let paging;
+function offerPage(text, next) {
+  paging = next;
+  Object.assign(by('next-lines'), { textContent: text, hidden: !next });
+}
+
+async function readPage() {
+  const [mine, { node, body }] = [++reading, paging];
+  by('follow').checked = false;
+  let logs = { position: body.position };
+  // A search may find nothing in a whole page.
+  do ({ logs } = await ask(node, 'logs', { ...body, position: logs.position }));
+  while (mine === reading && logs.more && logs.lines.length === 0);
+  if (mine !== reading) return;
+  if (body.position === 'empty') clear();
+  show({ ...logs, restarted: logs.restarted && body.position !== 'empty' });
+  setText('log-state', logs.more ? '' : 'That is the end of the chosen time.');
+  offerPage('Next lines', logs.more && { node, body: { ...body, position: logs.position } });
+  by('follow').addEventListener('change', () => mine === reading && update(), { once: true });
+}
+
+function clear() {
+  [blocks, dropped] = [[], false];
+  by('log').replaceChildren();
 }
 
 async function read() {
@@ -141,11 +168,13 @@ async function read() {
     showNotice(error.message, true, by('logs-form'));
     return;
   }
-  [blocks, dropped] = [[], false];
-  by('log').replaceChildren();
+  clear();
   by('output').hidden = false;
   setText('log-state', describeLimit(logs, body));
   show(logs);
+  // A log that grows faster than it is read would never end.
+  const rest = { ...body, until: logs.lines.at(-1)?.at, position: 'empty' };
+  offerPage('Read from the start', (logs.more || logs.lines.length >= body.lines) && { node, body: rest });
   follow(mine, node, { ...body, lines: 5000, position: logs.position });
 }
 
@@ -166,4 +195,5 @@ export const ACTS = {
     update();
   },
   'logs-form': read,
+  'next-lines': readPage,
 };

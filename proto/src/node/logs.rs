@@ -86,10 +86,13 @@ pub enum LogPriority {
 }
 
 checked_text! {
-    /// Where an answer ended. Only the agent interprets it, and can resume from it without keeping state.
+    /// Where an answer ended. Apart from [`LOG_START`], only the agent interprets it, and can resume from it without keeping state.
     LogPosition, BadLogPosition, "a position from an earlier response",
     |text| (1..=256).contains(&text.len()) && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"=;".contains(&b))
 }
+
+/// The position before a log's first entry. With it, `since` says where to begin.
+pub const LOG_START: &str = "empty";
 
 checked_text! {
     /// Plain text to find in a log, in any case.

@@ -2,14 +2,12 @@
 
 use lucia_daemon::failure::Failure;
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::node::logs::{LogPage, LogPosition, Logs};
+use lucia_proto::node::logs::{LOG_START, LogPage, LogPosition, Logs};
 
 use super::page::{LogEntry, PageBuilder};
 use crate::systemd::program::{JOURNAL_BYTES_MAX, JournalFilter, JournalRange};
 use crate::systemd::{Program, Runner};
 
-/// The position in a log that has no entries yet.
-const EMPTY: &str = "empty";
 /// Bytes of a program's name that are shown.
 const IDENTIFIER_MAX: usize = 64;
 
@@ -20,7 +18,7 @@ pub(super) fn journalctl_program(filter: JournalFilter, query: &Logs) -> Program
             Some(text) => JournalRange::Matching { text, lines, since, until },
             None => JournalRange::Last(lines, until),
         },
-        Some(position) if position.as_str() == EMPTY => JournalRange::Since(query.since.unwrap_or(UnixTime::EPOCH)),
+        Some(position) if position.as_str() == LOG_START => JournalRange::Since(query.since.unwrap_or(UnixTime::EPOCH)),
         Some(cursor) => JournalRange::From(cursor.clone()),
     };
     Program::ReadJournal(filter, query.priority, range)
@@ -113,7 +111,7 @@ pub(super) fn build_page(query: &Logs, export: &[u8]) -> Result<LogPage, Failure
     match entries.iter().take(taken).next_back() {
         Some(last) if last.size >= JOURNAL_BYTES_MAX / 4 => page.finish(&cursor_after(last.cursor)),
         Some(last) => page.finish(last.cursor),
-        None => page.finish(before.unwrap_or(EMPTY)),
+        None => page.finish(before.unwrap_or(LOG_START)),
     }
 }
 

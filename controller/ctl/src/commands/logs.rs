@@ -8,7 +8,7 @@ use lucia_people::api::jobs::LogView;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::UnitName;
-use lucia_proto::base::text::{escape, parse_duration};
+use lucia_proto::base::text::{escape, escape_log_line, parse_duration};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::logs::{
     BadLogSource, LOG_LINES_MAX, LineCount, LogLine, LogPriority, LogSource, Logs, SearchText,
@@ -17,7 +17,8 @@ use lucia_proto::node::queries::QueryKind;
 use lucia_proto::node::services::{Services, UnitList};
 use tokio::time::{Instant, sleep};
 
-use crate::call_error::CallError;
+use super::log_range::{ALL_LINES, LogRange};
+use crate::call_error::{CallError, malformed_response};
 use crate::client::Client;
 use crate::orders::follow::{OUTAGE_MAX, RETRY_GAP, is_temporary};
 use crate::output::spinner;
@@ -50,6 +51,7 @@ problems! {
 Examples:
   luciactl logs web-1 --priority warning --since 15m
   luciactl logs web-1 kernel
+  luciactl logs web-1 nginx --since 1d -n all
   luciactl logs web-1 nginx
   luciactl logs --node web-1 container:shop --follow
   luciactl logs web-1 ssh --since 2h --grep failed")]
@@ -64,9 +66,9 @@ pub(crate) struct LogsArgs {
     /// The same as NODE.
     #[arg(long, value_name = "NODE")]
     node: Option<String>,
-    /// Fetch the last N lines, at most 5000.
-    #[arg(long, short = 'n', value_name = "N", default_value = "200", value_parser = parse_line_count)]
-    lines: LineCount,
+    /// Fetch the last N lines, or all of them with "all".
+    #[arg(long, short = 'n', value_name = "N", default_value = "200", value_parser = parse_wanted_lines)]
+    lines: usize,
     /// Show only entries that are at least this severe: emerg, alert, crit, err, warning, notice, info or debug.
     #[arg(long, short, value_name = "LEVEL", value_parser = parse_priority)]
     priority: Option<LogPriority>,
@@ -103,6 +105,11 @@ pub(super) fn parse_line_count(text: &str) -> Result<LineCount, &'static str> {
     text.parse::<usize>().ok().and_then(|count| count.try_into().ok()).ok_or("expected 1 to 5000")
 }
 
+fn parse_wanted_lines(text: &str) -> Result<usize, &'static str> {
+    let count = if text == "all" { Some(ALL_LINES) } else { text.parse().ok() };
+    count.filter(|count| *count > 0).ok_or("expected a number from 1, or all")
+}
+
 fn parse_priority(text: &str) -> Result<LogPriority, &'static str> {
     text.parse().map_err(|_| "expected emerg, alert, crit, err, warning, notice, info or debug")
 }
@@ -123,24 +130,28 @@ pub(super) async fn show_logs(at: &Invocation, args: LogsArgs) -> Result<(), Fai
     let node = resolve_for_reading(&client.fetch_nodes().await?.nodes, name)?;
     let mut body = Logs {
         source: source.clone(),
-        lines: *lines,
+        lines: (*lines).min(LOG_LINES_MAX).try_into().map_err(malformed_response)?,
         priority: *priority,
         since: *since,
         until: *until,
         grep: args.grep.clone(),
         position: None,
     };
-    let mut page = client.query_node(&node, QueryKind::Logs, &body, |view| view.logs).await?;
-    print_lines(&page, session.out.json)?;
+    let (mut count, mut first_at) = (0, None);
+    let print = |lines: &[LogLine], restarted| {
+        (count, first_at) = (count + lines.len(), first_at.or_else(|| lines.first().map(|line| line.at)));
+        print_lines(lines, restarted, session.out.json)
+    };
+    let mut page = LogRange { client, node: &node, query: &body, wanted: *lines }.read(print).await?;
     // A unit that is followed may start later, and one that is gone may have lines at other times.
     if let LogSource::Unit(unit) = &source
-        && page.lines.is_empty()
+        && count == 0
         && !args.follow
         && since.or(*until).is_none()
     {
         require_unit(client, &node, name, unit).await?;
     }
-    match page.lines.first() {
+    match first_at {
         None if args.grep.is_some() => print_note(&format!("No lines of {source} match.")),
         None if priority.is_some() || since.or(*until).is_some() => {
             print_note(&format!("No lines of {source} match the time or the priority."))
@@ -148,26 +159,23 @@ pub(super) async fn show_logs(at: &Invocation, args: LogsArgs) -> Result<(), Fai
         None => {
             print_note(&format!("No lines for {source}. To see what runs there: luciactl services {}", escape(name)))
         }
-        Some(first) if page.more => {
-            print_note(&format!("Only the newest 96 KiB fit. For earlier lines, use --until {}", first.at))
+        Some(at) if (since.is_some() || args.grep.is_some()) && count >= *lines => {
+            print_note(&format!("These are the newest lines, from {at} on. Fetch the others with -n all."))
         }
-        Some(first) if (since.is_some() || args.grep.is_some()) && page.lines.len() >= lines.get() => print_note(
-            &format!("These are the newest lines, from {} on. Fetch more with -n, or use --until.", first.at),
-        ),
         Some(_) => {}
     }
     if !args.follow {
         return Ok(());
     }
     spinner::turn_off();
-    body.lines = LOG_LINES_MAX.try_into().unwrap_or(*lines);
+    body.lines = LOG_LINES_MAX.try_into().unwrap_or(body.lines);
     loop {
         if !page.more {
             sleep(FOLLOW_GAP).await;
         }
         body.position = Some(page.position);
         page = fetch_page_with_retries(client, &node, &body).await?;
-        print_lines(&page, session.out.json)?;
+        print_lines(&page.lines, page.restarted, session.out.json)?;
     }
 }
 
@@ -209,16 +217,16 @@ pub(super) async fn fetch_page_with_retries(client: &Client, node: &NodeId, body
     }
 }
 
-fn print_lines(page: &LogView, json: bool) -> Result<(), Failure> {
+fn print_lines(lines: &[LogLine], restarted: bool, json: bool) -> Result<(), Failure> {
     let mut out = String::new();
-    match (page.restarted, json) {
+    match (restarted, json) {
         (true, true) => out += "{\"restarted\":true}\n",
         (true, false) => print_note("The log was recreated or rotated. Lines may be missing."),
         (false, _) => {}
     }
-    for LogLine { at, text } in page.lines.iter() {
+    for LogLine { at, text } in lines {
         // An honest controller has escaped it already.
-        let text = lucia_proto::base::text::escape_log_line(text);
+        let text = escape_log_line(text);
         out += &if json { to_json(&LogLine { at: *at, text })? } else { format!("{at} {text}") };
         out.push('\n');
     }

@@ -18,6 +18,7 @@ mod join_tokens;
 mod keys;
 mod labels;
 mod lock;
+mod log_range;
 mod login;
 mod logs;
 mod manual;

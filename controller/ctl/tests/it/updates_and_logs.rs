@@ -358,6 +358,46 @@ fn stop_finds_the_running_wave_by_any_code() {
 }
 
 #[test]
+fn last_lines_beyond_one_answer_are_read_by_position() {
+    let world = world();
+    let (site, one) = (Workstation::alice(&world, 1), &world.node);
+    let page = |lines: &[(u8, &str)], position: &str, more: bool| {
+        let lines = Vec::from_iter(
+            lines
+                .iter()
+                .map(|(second, text)| serde_json::json!({"at": format!("2026-01-01T00:00:0{second}Z"), "text": text})),
+        );
+        serve_query(
+            one,
+            200,
+            serde_json::json!({"logs": {"lines": lines, "position": position, "more": more, "restarted": false}})
+                .to_string(),
+        )
+    };
+    // Each answer has room for two lines, and the last second has three.
+    let steps = vec![
+        serve_nodes(&world),
+        page(&[(5, "e"), (5, "f")], "f", true),
+        page(&[(3, "b"), (4, "c")], "c", true),
+        page(&[(3, "b"), (4, "c")], "c", true),
+        page(&[(5, "d"), (5, "e")], "e", true),
+        page(&[(5, "f")], "f", false),
+    ];
+    let server = serve(&world, &site, steps);
+    let run = site.run(&["logs", one.hostname.as_str(), "-n", "4"]);
+    let printed = String::from_utf8(run.stdout).unwrap();
+    assert_eq!(printed.lines().map(|line| &line[21..]).collect::<String>(), "cdef");
+    let asked = |call: &crate::server::SeenRequest| {
+        let body: serde_json::Value = serde_json::from_str(&parse_json::<QueryForm>(&call.body).body).unwrap();
+        ["since", "until", "position"]
+            .map(|name| body[name].as_str().unwrap_or("-").replace("2026-01-01T00:00:", ""))
+            .join(" ")
+    };
+    let asked = Vec::from_iter(server.finish()[1..].iter().map(asked));
+    assert_eq!(asked, ["- - -", "- 04Z -", "03Z 05Z empty", "03Z 05Z c", "03Z 05Z e"]);
+}
+
+#[test]
 fn follow_prints_each_line_once_across_outages() {
     let world = world();
     let (site, one) = (Workstation::alice(&world, 1), &world.node);
@@ -367,7 +407,9 @@ fn follow_prints_each_line_once_across_outages() {
         serve_query(
             one,
             200,
-            format!(r#"{{"logs":{{"lines":[{lines}],"position":"{position}","more":true,"restarted":{restarted}}}}}"#),
+            format!(
+                r#"{{"logs":{{"lines":[{lines}],"position":"{position}","more":{restarted},"restarted":{restarted}}}}}"#
+            ),
         )
     };
     let steps = vec![

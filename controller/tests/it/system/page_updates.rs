@@ -260,6 +260,14 @@ fn container_log_is_followed_escaped_ordered_and_bounded() {
     let search = (0..2).map(|_| log(b"63 old-4999.\n", "e", false)).find(|body| body["position"].is_null());
     assert_eq!(search.unwrap()["grep"], "-4999.");
     browser.wait_for_text("1 of 1 line");
+
+    browser.type_in("#search", "\u{e007}");
+    log(" -4999. new\n".repeat(200).as_bytes(), "f", false);
+    browser.wait_for_text("Read from the start");
+    browser.click("#next-lines");
+    assert_eq!(log(b"1 first -4999.\n", "g", false)["position"], "empty");
+    browser.wait_for_text("That is the end");
+    assert!(!element_text(browser, "log").contains("new"));
 }
 
 #[test]

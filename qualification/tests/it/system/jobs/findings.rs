@@ -62,6 +62,11 @@ fn searches_and_aliases(fleet: &Quickstart, server: &Node) {
         assert_eq!(shown.matches("#found").count(), count, "{options}: {shown}");
         assert!(!shown.contains("\\u{"), "{options}: {shown}");
     }
+    // These lines are from one or two seconds, and more than one answer has room for.
+    let numbers =
+        |lines| sh(&fleet.site, &format!("luciactl logs web-1 app -n {lines} | cut -d ' ' -f 2- | grep -x '[0-9]*'"));
+    let (all, last) = (numbers("all"), numbers("5500"));
+    assert!(all == sh(server, "seq 6000") && all.ends_with(&last) && (5490..5500).contains(&last.lines().count()));
     assert_eq!(sh(server, "journalctl | grep lucia-journal- || true"), "", "a search without a match writes no log");
     sh(
         &fleet.site,
