@@ -146,7 +146,7 @@ impl AptSurvey {
     pub fn read(root: &Root) -> Result<Self, Failure> {
         let installed = installed_packages()?;
         machine::require_dpkg_configured(root, &installed)?;
-        let mut available = simulate_upgrade(None)?;
+        let available = simulate_upgrade(None)?;
         if let Some(release) = OsRelease::read(root)
             && let Some(why) = release.describe_release_change(&run_with_timeout(APT_CACHE, ["policy"])?, &available)
         {
@@ -154,14 +154,19 @@ impl AptSurvey {
         }
         let policy =
             run_with_timeout(APT_CACHE, ["policy", "--"].into_iter().chain(installed.keys().map(String::as_str)))?;
-        let (fixes, mut phased) = (output::parse_security_fixes(&policy), output::parse_phased_packages(&policy));
+        Ok(Self::from_policy(installed, available, &policy))
+    }
+
+    /// Adds what `apt-cache policy` says about the installed packages.
+    pub(super) fn from_policy(installed: InstalledPackages, mut available: AptSimulation, policy: &str) -> Self {
+        let (fixes, mut phased) = (output::parse_security_fixes(policy), output::parse_phased_packages(policy));
         available.mark_superseded_security_updates(&fixes);
         phased
             .retain(|name| !available.installs.contains_key(name) && installed.get(name).is_some_and(|it| !it.is_held));
         // apt 2 lists them among the packages that it keeps back.
         available.kept_back.retain(|name| !phased.contains(name));
         let hidden_fixes = fixes.iter().filter(|fix| fix.is_hidden).map(|fix| fix.name.clone()).collect();
-        Ok(Self { installed, available, hidden_fixes, fixes: fixes.into_iter().map(|fix| fix.name).collect(), phased })
+        Self { installed, available, hidden_fixes, fixes: fixes.into_iter().map(|fix| fix.name).collect(), phased }
     }
 
     /// Names the phased updates, which no count includes.

@@ -10,6 +10,7 @@ use nix::libc;
 use tokio::time::Instant;
 
 use super::output::{AptSimulation, diff_packages, parse_packages, parse_security_fixes, redact_error, to_plain_ascii};
+use super::plan::AptSurvey;
 use super::version::{compare, newer_installed_kernel};
 use super::{check, machine};
 use crate::host::scratch::Scratch;
@@ -156,4 +157,17 @@ fn errors_omit_url_paths_and_the_mirrors_words() {
     ] {
         assert_eq!(redact_error(error), expected);
     }
+}
+
+#[test]
+fn phased_update_is_not_blamed_on_a_removal() {
+    let installed = parse_packages("slow all install ok installed 1 9\nstuck all install ok installed 1 9\n", "amd64");
+    // apt 2 does not tell the two apart.
+    let available = AptSimulation::parse("The following packages have been kept back:\n  slow stuck\n");
+    let policy = [("slow", " (phased 10%)"), ("stuck", "")].map(|(name, phase)| {
+        format!("{name}:\n  Installed: 1\n  Candidate: 2\n  Version table:\n     2 500{phase}\n *** 1 100\n")
+    });
+    let survey = AptSurvey::from_policy(installed, available, &policy.concat());
+    assert_eq!(survey.available.kept_back, ["stuck"]);
+    assert!(survey.phased_note().unwrap().contains("of slow;"));
 }

@@ -23,7 +23,7 @@ use serde_json::{Value, json};
 
 use crate::machine::Machine;
 use crate::owners::{call, publish_roster, site_with_owners};
-use crate::page_orders::{element_text, latest_draft, sign, wait_for_state};
+use crate::page_orders::{element_text, latest_draft, sign, signed_in, wait_for_state};
 use crate::sign_in::{add_passkey, call_in_session, cookie, origin, sign_in_with_passkey};
 use crate::site::{Site, request};
 use crate::slow::wait_until;
@@ -75,6 +75,14 @@ fn submit(site: &Site, world: &OrderWorld, browser: &Browser) -> (VerificationCo
     browser.click("[data-jobs] [type=submit]");
     browser.wait_for_element("#progress");
     shown_draft(site, world, browser)
+}
+
+/// Signs every wave of a rollout.
+fn sign_waves(site: &Site, world: &OrderWorld, code: &VerificationCode) -> Vec<OrderId> {
+    let get = |path: String| call(site, &world.alice, "GET", &path, "");
+    let rollout: RolloutView = get(PeopleCall::Rollout.path_for(code)).read();
+    let codes = rollout.waves.iter().map(|wave| wave.order.verification_code());
+    codes.map(|code| sign(site, world, &code, &get(PeopleCall::Draft.path_for(&code)).read())).collect()
 }
 
 /// Returns the order whose page the browser shows.
@@ -147,6 +155,13 @@ fn only_owners_see_and_find_a_script_by_name() {
     }
     let server = format!("/servers/{}", nodes[0]);
     assert!(page(&owner, &server).contains("hunter2") && !page(&viewer, &server).contains("hunter2"));
+
+    let saved = json!({"name": "nightly", "interpreter": "sh", "script": script}).to_string();
+    assert_eq!(call(&site, &world.alice, "POST", PeopleCall::SaveScript.path(), &saved).status, 200);
+    for path in ["/orders?q=NIGHTLY", "/export/orders?q=NIGHTLY"] {
+        assert!(page(&owner, path).contains(code.as_str()) && !page(&viewer, path).contains(code.as_str()), "{path}");
+    }
+    assert!(page(&owner, "/export/orders").contains("nightly") && !page(&viewer, "/export/orders").contains("nightly"));
 }
 
 mod system {
@@ -286,6 +301,36 @@ mod system {
     }
 
     #[test]
+    fn rollout_whose_first_wave_was_stopped_shows_stopped() {
+        let (site, world) = site_with_owners();
+        let nodes = [1, 2].map(|number| Machine::managed(&site, number));
+        nodes.iter().for_each(|node| assert_eq!(beat(&site, &world, node, &[]), None));
+        let browser = signed_in(&site, &world);
+        browser.go("/run");
+        browser.type_in("#script", "uptime");
+        browser.click("[data-act=check-shown]");
+        browser.click("#in-waves");
+        browser.wait_for_element("#wave-fields:enabled");
+        browser.run("document.getElementById('stop-after').value = 2");
+        let code = submit(&site, &world, &browser).0;
+        let waves = sign_waves(&site, &world, &code);
+        for (at, mut summary) in [(0, json!({"end": "stopped"})), (1, json!({"end": "done", "exitCode": 0}))] {
+            wait_until("its wave", || {
+                site.advance_clock(Duration::from_secs(1));
+                nodes.iter().any(|node| beat(&site, &world, node, &[]) == Some(waves[at]))
+            });
+            (summary["startedAt"], summary["endedAt"]) = (json!(site.now()), json!(site.now()));
+            let result = json!({"order": waves[at], "summary": summary, "output": JobOutput::default()});
+            report(&site, &nodes[at], "results", result);
+        }
+        for (path, tag) in [(format!("/orders/{code}"), "[data-rollout-state]"), ("/orders".to_owned(), ".orders .tag")]
+        {
+            browser.go(&path);
+            wait_for_state(&browser, &format!("{tag}:not(.ok)"), DraftState::Stopped);
+        }
+    }
+
+    #[test]
     fn script_runs_in_waves_and_is_stopped_and_retried() {
         let (site, world) = site_with_owners();
         let nodes = [1, 2, 3].map(|number| Machine::managed(&site, number));
@@ -295,13 +340,7 @@ mod system {
         browser.set_session_cookie(&cookie(&sign_in_with_passkey(&site, 71)));
         let submit_waves = || {
             let (code, first) = submit(&site, &world, &browser);
-            let get = |path: String| call(&site, &world.alice, "GET", &path, "");
-            let rollout: RolloutView = get(PeopleCall::Rollout.path_for(&code)).read();
-            let signed = rollout.waves.iter().map(|wave| {
-                let code = wave.order.verification_code();
-                sign(&site, &world, &code, &get(PeopleCall::Draft.path_for(&code)).read())
-            });
-            (signed.collect::<Vec<_>>(), first.draft.body)
+            (sign_waves(&site, &world, &code), first.draft.body)
         };
         let start = |node: &Machine, order: OrderId| {
             wait_until("its wave", || {

@@ -312,6 +312,43 @@ mod system {
     }
 
     #[test]
+    fn unsigned_grant_expires_and_a_disallowed_one_waits() {
+        let (site, world) = site_with_owners();
+        let node = Machine::managed(&site, 1);
+        let browser = signed_in(&site, &world);
+        let draft_grant = || {
+            browser.go("/");
+            browser.go(&format!("/keys#{}", node.id()));
+            for (css, text) in [("#account", "alice"), ("#key-label", "laptop"), ("#key-text", KEY)] {
+                browser.type_in(css, text);
+            }
+            browser.click("#keys-form [type=submit]");
+            latest_draft(&site, &world, &browser)
+        };
+        let (code, view) = draft_grant();
+        let order = sign(&site, &world, &code, &view);
+        execute_order(&site, &world, &node, order);
+        browser.go(&format!("/orders/{code}"));
+        browser.wait_for_element("[data-name=Result]");
+        let change = view.draft.parse().unwrap().dated_change().unwrap();
+        let signers = [OrderSigner::from(&world.alice.sign(&view.draft))].into_iter().collect();
+        let origin =
+            Some(StateOrigin { order, signed_at: change.signed_at, signers, label: "laptop".parse().unwrap() });
+        let why = "the policy does not list this account";
+        let (kind, subject, problem) = (change.kind, change.subject, Some(why.parse().unwrap()));
+        report_keys(&site, &world, &node, vec![StateStatus { kind, subject, origin, expires_at: None, problem }]);
+        let result = "return document.querySelector('[data-name=Result]').textContent";
+        browser.until("the reason", |browser| browser.run(result) == format!("waiting {why}"));
+
+        site.advance_clock(std::time::Duration::from_secs(60));
+        browser.go(&format!("/orders/{}", draft_grant().0));
+        browser.wait_for_element("[data-key=sign]");
+        site.advance_clock(std::time::Duration::from_secs(16 * 60));
+        wait_for_state(&browser, "[data-order-state]", DraftState::Expired);
+        assert!(!browser.is_true("document.querySelector('[data-key=sign]')"));
+    }
+
+    #[test]
     fn removed_node_name_shows_the_replace_command() {
         let (site, world) = site_with_owners();
         let (old, waiting) = (Machine::managed(&site, 1), Machine::new(9));

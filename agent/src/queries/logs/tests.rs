@@ -1,8 +1,12 @@
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::os::unix::net::UnixListener;
+
 use lucia_proto::node::queries::{QueryBody, QueryKind};
 use serde_json::{Value, json};
 
 use super::container::LogReader;
 use super::*;
+use crate::host::scratch::Scratch;
 
 fn parse_query(members: &Value) -> Option<Logs> {
     let mut body = json!({"source": "a.service", "lines": 5000});
@@ -116,6 +120,31 @@ fn search_counts_only_matches_in_any_script_and_case() {
         arguments[3..].join(" "),
         r"--reverse --lines=5000 --grep=(?:\xc3\x89|\xc3\xa9)(?:\x24)(?:\x20) --since=@9"
     );
+}
+
+#[tokio::test]
+async fn search_covers_the_whole_log_of_a_container() {
+    let scratch = Scratch::new();
+    scratch.put("run/docker.pid", "1");
+    let engine = UnixListener::bind(scratch.root().join("run/docker.sock")).unwrap();
+    std::thread::spawn(move || {
+        let log: Vec<_> = (0..9000).map(|number| format!("2026-12-25T10:00:00.{number:09}Z #{number};\n")).collect();
+        let container = json!({
+            "Id": "a", "Name": "/web", "RestartCount": 0, "State": {"Status": "running"}, "Config": {"Image": "a", "Tty": true},
+        });
+        for mut stream in engine.incoming().flatten() {
+            let lines = BufReader::new(&stream).lines().map(Result::unwrap);
+            let request: String = lines.take_while(|line| !line.is_empty()).collect();
+            let body = match request.split('&').find_map(|field| field.strip_prefix("tail=")) {
+                Some(tail) => log[log.len().saturating_sub(tail.parse().unwrap_or(usize::MAX))..].concat(),
+                None => container.to_string(),
+            };
+            write!(stream, "HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}", body.len()).unwrap();
+        }
+    });
+    let query = parse_query(&json!({"source": "container:web", "lines": 9, "grep": "#5;"})).unwrap();
+    let page = container::read_page(&query, &scratch.root(), &"web".parse().unwrap()).await.unwrap();
+    assert_eq!(texts(&page), ["#5;"]);
 }
 
 #[test]

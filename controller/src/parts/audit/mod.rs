@@ -318,4 +318,18 @@ mod tests {
         world.parts.tick();
         assert_eq!(published(), world.parts.audit.store.audit_end().chain, "whatever lay there before");
     }
+
+    #[test]
+    fn later_search_reads_only_the_new_entries() {
+        let world = World::new();
+        let (audit, change) = (&world.parts.audit, AuditedChange::new(AuditAction::WindowClosed, None));
+        let act = || audit.run_audited(&Requester::Operator(0), &change, || Ok(())).unwrap();
+        let indexed = || audit.current_index().unwrap().acts.iter().map(|act| act.sequence).collect::<Vec<_>>();
+        act();
+        assert_eq!(indexed(), [1]);
+        // Reading the first entry again would bring its act back.
+        audit.current_index().unwrap().acts.clear();
+        act();
+        assert_eq!(indexed(), [2]);
+    }
 }

@@ -6,7 +6,7 @@ use lucia_people::api::token::TokensView;
 use lucia_proto::base::challenge::Nonce;
 use lucia_proto::base::json;
 use lucia_proto::orders::exchange::NodeOutcome;
-use lucia_proto::orders::{OrderKind, Terms};
+use lucia_proto::orders::{OrderKind, Script, Terms};
 use serde_json::json;
 
 use crate::machine::Machine;
@@ -90,6 +90,33 @@ fn audit_filter_export_and_token_removal_work() {
     browser.wait_for_text(&format!("luciactl login {} --name NAME", crate::sign_in::origin(&site)));
     assert_eq!(browser.errors(), [""; 0]);
     assert_eq!(call_in_session(&site, "none=1", "GET", "/export/audit", "").status, 303);
+}
+
+#[test]
+fn audit_finds_and_exports_a_script_by_text_or_name() {
+    let (site, world) = site_with_owners();
+    let nodes = [(1, "web-1"), (2, "web-2")].map(|(number, name)| Machine::named(&site, number, name));
+    let browser = signed_in(&site, &world);
+    let script = Script::new(b"cd /srv\nrm -r old-cache\n").unwrap();
+    let saved = json!({"name": "nightly", "interpreter": "sh", "script": script}).to_string();
+    assert_eq!(call(&site, &world.alice, "POST", PeopleCall::SaveScript.path(), &saved).status, 200);
+    let [other, wanted] = nodes.each_ref().map(|node| {
+        let body = json!({"interpreter": "sh", "script": script, "timeoutSeconds": 60}).to_string();
+        let form = json!({"kind": "exec", "nodes": [node.id()], "body": body}).to_string();
+        let view: DraftView = call(&site, &world.alice, "POST", PeopleCall::MakeDraft.path(), &form).read();
+        let code = view.draft.parse().unwrap().verification_code();
+        sign(&site, &world, &code, &view);
+        code
+    });
+    let orders = "return [...document.querySelectorAll('#entries a[title]')].map((link) => link.title)";
+    for search in ["OLD-CACHE", "nightly"] {
+        browser.go(&format!("/audit?q={search}"));
+        assert_eq!(browser.run(orders), json!([wanted, other]), "{search}");
+        let saved = exported(&browser, "/audit?by=alice&node=web-2", search);
+        assert!(saved.contains(wanted.as_str()) && !saved.contains(other.as_str()), "{saved}");
+        assert!(saved.contains("cd /srv\nrm -r old-cache"), "{saved}");
+        assert!(!exported(&browser, "/audit?by=bob&node=web-2", search).contains(wanted.as_str()));
+    }
 }
 
 #[test]

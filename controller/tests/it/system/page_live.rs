@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use lucia_people::api::calls::PeopleCall;
 use lucia_proto::base::bytes::Base64;
+use lucia_proto::base::digest::Digest;
 use lucia_proto::node::agent;
 use lucia_proto::node::logs::LogPage;
 use lucia_proto::owners::policy::OrderPolicy;
@@ -128,8 +129,6 @@ fn servers_in_forms_follow_the_fleet_and_stay_chosen() {
     browser.type_in("#script", "uptime");
     let logs = open_browser_tab(browser, "/logs");
     let keys = open_browser_tab(browser, &format!("/keys#{}", chosen.id()));
-    open_browser_tab(browser, "/join-tokens");
-    browser.wait_for_element("[data-live=tokens]");
     let new = Machine::named(site, 3, "app");
     site.remove(gone.id());
     let listed = |ids: [&Machine; 2]| {
@@ -152,6 +151,17 @@ fn servers_in_forms_follow_the_fleet_and_stay_chosen() {
     browser.go("/updates");
     browser.type_in("#list-filter", "WEB");
     assert!(browser.is_true("document.querySelectorAll('tr[data-node]:not([hidden])').length === 1"));
+}
+
+#[test]
+fn list_of_join_tokens_follows_a_change() {
+    let UpdatesSite { browser, site, world, .. } = &UpdatesSite::new();
+    open_browser_tab(browser, "/join-tokens");
+    browser.run("window.here = true");
+    let form = json!({"name": "printers", "sha256": Digest::of(b"secret"), "uses": 3, "lifetimeSeconds": 3600});
+    assert_eq!(call(site, &world.alice, "POST", PeopleCall::AddPlainToken.path(), &form.to_string()).status, 200);
+    browser.wait_for_text("printers");
+    assert!(browser.is_true("window.here"), "without a reload");
 }
 
 #[test]

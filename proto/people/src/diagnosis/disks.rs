@@ -99,4 +99,10 @@ mod tests {
             mounts.iter().flat_map(|mount| ignore_keys(&ignore_label(mount).parse().unwrap())).collect();
         assert_eq!(keys.len(), mounts.len());
     }
+
+    #[test]
+    fn percentage_rounds_up_as_df_does() {
+        assert_eq!([1000, 999, 600, 599, 9, 0].map(|free| percent_used(1000, free).unwrap()), [0, 1, 40, 41, 100, 100]);
+        assert_eq!(percent_used(0, 0), None);
+    }
 }

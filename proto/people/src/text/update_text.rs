@@ -194,3 +194,23 @@ impl WaveRules {
         format!("Each wave starts {when} the previous one has finished. The rollout stops after {failures}.")
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn blocked_security_fix_is_not_shown_as_no_updates() {
+        let fixes = json!({"count": 1, "first": [{"name": "openssl", "why": "held"}]});
+        let gaps = json!({"blockedFixes": fixes, "lacksSecuritySource": false, "hasUnknownOldLibraries": false});
+        let updates = json!({
+            "state": "Idle", "count": 0, "securityCount": 0, "restartRequired": false, "checkedAt": "2026-01-01T00:00:00Z",
+            "detail": {"keptBack": fixes, "otherUpgraders": [], "gaps": gaps},
+        });
+        let updates: Updates = serde_json::from_str(&updates.to_string()).unwrap();
+        assert_eq!(describe_update_count(Some(&updates)), "no installable updates, 1 security update blocked");
+        assert_eq!(describe_update_count(Some(&Updates { detail: None, ..updates })), "no updates");
+    }
+}

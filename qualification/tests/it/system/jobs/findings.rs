@@ -121,13 +121,13 @@ fn updates_that_are_not_counted(fleet: &Quickstart, server: &Node) {
     sh(&fleet.site, "luciactl updates | grep 'web-1 *- *0 .*no security source'");
 }
 
-fn state_disk_is_full(fleet: &Quickstart, server: &Node) {
+fn state_disk_is_full_or_read_only(fleet: &Quickstart, server: &Node) {
     let state = "/var/lib/lucia/agent";
     sh(
         server,
         &format!(
             "systemctl stop lucia-node-agent; cp -a {state} /var/tmp/state; mount -t tmpfs -o size=16m,mode=700 state {state}
-            cp -a /var/tmp/state/. {state}; systemctl start lucia-node-agent"
+            cp -a /var/tmp/state/. {state}; mount --make-shared {state}; systemctl start lucia-node-agent"
         ),
     );
     assert_ends(fleet, &exec(fleet, "", "true"), "done 0", "");
@@ -137,6 +137,14 @@ fn state_disk_is_full(fleet: &Quickstart, server: &Node) {
     sh(server, &format!("rm {state}/filler"));
     assert_ends(fleet, &code, "done 0", "");
     eventually(&fleet.site, "! luciactl why web-1 | grep 'is full'");
+
+    // A remount would be refused while the agent has a file open for writing. A new mount propagates to its
+    // namespace, but only with the flags that it has from the start.
+    sh(server, &format!("mkdir /run/ro; mount --bind -o ro {state} /run/ro; mount --make-private /run/ro"));
+    sh(server, &format!("mount --bind /run/ro {state}"));
+    assert_finds(fleet, "/var/lib/lucia is read-only");
+    sh(server, &format!("umount --lazy {state}"));
+    eventually(&fleet.site, "! luciactl why web-1 | grep 'is read-only'");
 }
 
 #[test]
@@ -144,9 +152,12 @@ fn faults_of_units_logs_and_updates_are_seen() {
     on_both_suites("findings", 1, |fleet| {
         let server = &fleet.servers["web-1"];
         sh(server, "echo 2 >/etc/lucia-test-sample; systemctl restart lucia-node-agent");
-        for story in
-            [services_that_do_not_stay_up, searches_and_aliases, updates_that_are_not_counted, state_disk_is_full]
-        {
+        for story in [
+            services_that_do_not_stay_up,
+            searches_and_aliases,
+            updates_that_are_not_counted,
+            state_disk_is_full_or_read_only,
+        ] {
             story(fleet, server);
         }
     });
