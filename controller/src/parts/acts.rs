@@ -8,7 +8,7 @@ use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::DRAFT_OUTCOMES_PER_ANSWER_MAX;
 use lucia_proto::base::text::escape_bytes;
 
-use super::audit::Audit;
+use super::audit::{Audit, WordSieve};
 use super::criteria::Criteria;
 use super::fleet::Fleet;
 use super::orders::Orders;
@@ -48,17 +48,29 @@ pub(super) fn search(
     };
     let mut view = ActsView { acts: Vec::new(), before: None, last_sequence: index.last_sequence };
     let (mut scripts, mut orders_read, mut weight) = (BTreeMap::new(), 0, 0);
+    let words =
+        [&wanted.words, &wanted.by, &wanted.node].into_iter().flatten().flat_map(|text| text.split_whitespace());
+    let mut sieves = Vec::from_iter(words.filter_map(|word| WordSieve::new(word, &names)));
+    let mut lowered: BTreeMap<Digest, String> = BTreeMap::new();
     let older = index.acts.iter().take(index.acts.partition_point(|act| act.sequence < range.before));
     for indexed in older.rev().filter(|act| act.last_sequence > range.changed_after && wanted.matches_time(act.at)) {
-        let mut act = indexed.to_act();
         let mut sha256 = indexed.order.as_ref().and_then(|order| order.script_sha256).filter(|_| with_scripts);
-        let order_id = act.order_id;
+        let order_id = indexed.order_id;
         let saved_name = |sha256: Option<Digest>| index.script_name(&order_id?, &sha256?);
-        add_names(&mut act, sha256.and_then(|sha256| scripts.get(&sha256)));
-        act.script_name = saved_name(sha256);
         // Most orders have ended everywhere, so they need not be read to be left out.
-        let lacks_text = wanted.words.is_some() && sha256.is_some() && act.script.is_none();
+        let lacks_text = wanted.words.is_some() && sha256.is_some_and(|sha256| !lowered.contains_key(&sha256));
         let is_known = indexed.order.as_ref().is_none_or(|order| order.is_complete() && !lacks_text);
+        let name = saved_name(sha256);
+        let script = [
+            name.as_ref().map_or("", |name| name.as_str()),
+            sha256.and_then(|it| lowered.get(&it)).map_or("", String::as_str),
+        ];
+        if is_known && !sieves.iter_mut().all(|sieve| sieve.lets_through(indexed, script)) {
+            continue;
+        }
+        let mut act = indexed.to_act();
+        add_names(&mut act, sha256.and_then(|sha256| scripts.get(&sha256)));
+        act.script_name = name;
         if !wanted.matches_any_actor(act.actor_names().chain(act.token.iter().map(ToString::to_string)))
             || (is_known && !matches_result(wanted, &act))
         {
@@ -76,6 +88,10 @@ pub(super) fn search(
             add_names(&mut act, script.as_ref());
             act.script_name = saved_name(sha256);
             scripts.extend(sha256.zip(script).filter(|_| wanted.words.is_some()));
+        }
+        // If this order's text is gone, so is that of the older ones.
+        if let Some(sha256) = sha256.filter(|_| wanted.words.is_some()) {
+            lowered.entry(sha256).or_insert_with(|| act.script.as_deref().unwrap_or_default().to_lowercase());
         }
         if matches_result(wanted, &act) {
             act.nodes.sort_by_cached_key(|node| {

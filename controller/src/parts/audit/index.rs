@@ -44,8 +44,8 @@ pub(in crate::parts) struct IndexedAct {
     pub(in crate::parts) last_sequence: u64,
     pub(in crate::parts) at: UnixTime,
     /// The act without its number, time, order and nodes.
-    common: Arc<Act>,
-    order_id: Option<OrderId>,
+    pub(super) common: Arc<Act>,
+    pub(in crate::parts) order_id: Option<OrderId>,
     /// Present if the act is the order itself.
     pub(in crate::parts) order: Option<Box<IndexedOrder>>,
     /// Oldest first. A node's last report counts.
@@ -167,6 +167,10 @@ impl ActIndex {
 }
 
 impl IndexedAct {
+    pub(super) fn node_ids(&self) -> impl Iterator<Item = &NodeId> {
+        self.reports.iter().map(|(id, ..)| &**id)
+    }
+
     /// Returns the act as far as the log knows it, without the nodes' names. That is all that is left of an order which
     /// is no longer stored, so a node that has not reported on it never will.
     pub(in crate::parts) fn to_act(&self) -> Act {

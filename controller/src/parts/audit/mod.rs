@@ -6,6 +6,7 @@
 mod index;
 mod refused_calls;
 mod requester;
+mod sieve;
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -32,6 +33,7 @@ use refused_calls::RefusedCalls;
 
 pub(super) use index::ActIndex;
 pub use requester::Requester;
+pub(super) use sieve::WordSieve;
 
 /// Entries that the index reads at a time, so that other readers of the database get their turn.
 const INDEX_STEP: usize = 2000;

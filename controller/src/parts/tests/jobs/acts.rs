@@ -262,6 +262,15 @@ fn every_view_and_filter_agrees_on_random_histories() {
             let query = format!("by=alice&node={}&state={name}", node.node.hostname);
             filters.push((query, matching(&|state, nodes| state == wanted && nodes.contains(node.id()))));
         }
+        // Any word of an act's line finds it.
+        for act in story.find_acts("", true).0.iter().take(12) {
+            for word in act.cells().join(" ").split_whitespace() {
+                let query = form_urlencoded::Serializer::new(String::new())
+                    .append_pair("q", word.trim_end_matches(','))
+                    .finish();
+                assert!(story.find_acts(&query, true).0.contains(act), "{word}: {act:?}");
+            }
+        }
         for (query, expected) in filters {
             let ((acts, acts_csv), orders_csv) = (story.find_acts(&query, true), story.export_orders(&query));
             let found = Vec::from_iter(acts.iter().filter(is_order).filter_map(|act| act.order_id));
