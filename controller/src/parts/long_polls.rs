@@ -2,7 +2,7 @@
 //!
 //! Each entry belongs to a guard in the future of its call, so a caller who hangs up leaves nothing behind.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -18,11 +18,21 @@ use crate::refusal::Refusal;
 /// Beyond this many waiting nodes, fewer calls matter more than a proxy with a short timeout.
 const LARGE_FLEET: usize = 1000;
 
-/// No other lock is taken while one of these is held.
+/// Nodes that were woken and have not sent their heartbeat yet.
+const WOKEN_MAX: usize = 256;
+
+#[derive(Debug, Default)]
+struct WakeTurns {
+    waiting: VecDeque<NodeId>,
+    woken: BTreeSet<NodeId>,
+}
+
+/// No other lock is taken while one of these is held, except `calls` after `turns`.
 #[derive(Debug, Default)]
 pub(crate) struct LongPolls {
     calls: Mutex<BTreeMap<NodeId, Arc<Notify>>>,
     queries: Mutex<BTreeMap<NodeId, Vec<OpenQuery>>>,
+    turns: Mutex<WakeTurns>,
 }
 
 #[derive(Debug)]
@@ -69,10 +79,40 @@ impl LongPolls {
         OpenPoll { long_polls: Arc::clone(self), notify, node, start, max_wait }
     }
 
-    /// Makes the node's held call check whether it has a reply now.
-    pub(super) fn wake(&self, node: &NodeId) {
-        if let Some(notify) = lock(&self.calls).get(node) {
-            notify.notify_one();
+    /// Makes the node's held call check whether it has a reply now. Returns whether it has such a call.
+    pub(super) fn wake(&self, node: &NodeId) -> bool {
+        lock(&self.calls).get(node).inspect(|notify| notify.notify_one()).is_some()
+    }
+
+    /// Like [`Self::wake`], but only a few hundred nodes at a time, so that no heartbeat waits behind a whole fleet's.
+    pub(super) fn wake_in_turn(&self, node: &NodeId) {
+        let mut turns = lock(&self.turns);
+        turns.waiting.push_back(node.clone());
+        self.start_turns(&mut turns);
+    }
+
+    /// Ends the turn of a node that has sent its heartbeat.
+    pub(super) fn end_turn(&self, node: &NodeId) {
+        let mut turns = lock(&self.turns);
+        if turns.woken.remove(node) {
+            self.start_turns(&mut turns);
+        }
+    }
+
+    /// Ends every turn, so that nodes which do not answer delay the others by one tick at most.
+    pub(super) fn end_all_turns(&self) {
+        let mut turns = lock(&self.turns);
+        turns.woken.clear();
+        self.start_turns(&mut turns);
+    }
+
+    fn start_turns(&self, turns: &mut WakeTurns) {
+        while turns.woken.len() < WOKEN_MAX
+            && let Some(node) = turns.waiting.pop_front()
+        {
+            if self.wake(&node) {
+                turns.woken.insert(node);
+            }
         }
     }
 
@@ -148,6 +188,9 @@ impl Drop for QueryTicket {
 
 #[cfg(test)]
 mod tests {
+    use std::pin::pin;
+    use std::task::{Context, Waker};
+
     use lucia_proto::base::limits::HEARTBEAT_INTERVAL;
 
     use super::*;
@@ -161,5 +204,23 @@ mod tests {
         let polls: Vec<OpenPoll> = (0..1000).map(open).collect();
         assert!(polls.iter().all(|poll| poll.max_wait == Duration::from_secs(25)));
         assert!((HEARTBEAT_INTERVAL..=Duration::from_secs(35)).contains(&open(1000).max_wait));
+    }
+
+    #[test]
+    fn large_fleet_is_woken_in_turns() {
+        let polls = Arc::new(LongPolls::default());
+        let node = |number: usize| format!("{number:032x}").parse::<NodeId>().unwrap();
+        // The first hundred are offline, and take no turn.
+        let open =
+            Vec::from_iter((100..1000).map(|at| polls.register_or_replace(node(at), "a".repeat(32).parse().unwrap())));
+        let is_woken =
+            |poll: &&OpenPoll| pin!(poll.wait_for_wake()).poll(&mut Context::from_waker(Waker::noop())).is_ready();
+        let newly_woken = || open.iter().filter(is_woken).count();
+        (0..1000).for_each(|at| polls.wake_in_turn(&node(at)));
+        assert_eq!(newly_woken(), WOKEN_MAX);
+        (90..110).for_each(|at| polls.end_turn(&node(at)));
+        assert_eq!(newly_woken(), 10);
+        polls.end_all_turns();
+        assert_eq!(newly_woken(), WOKEN_MAX);
     }
 }

@@ -14,7 +14,7 @@ use crate::figures::{Figures, Goal, percentiles};
 use crate::fleet::{Driver, Fleet, Layout};
 use crate::people::Person;
 use crate::size::Size;
-use crate::waiting_nodes::{OrderRun, WaitingNodes};
+use crate::waiting_nodes::{OrderRun, WaitingNodes, send_heartbeat};
 
 const NODES: u32 = 9000;
 const AUDIT_LINES: u32 = 1_000_000;
@@ -30,10 +30,15 @@ pub(crate) fn measure(bin: &Path, size: Size, figures: &mut Figures) -> Result<(
         *figures = Driver::generated(bin, count, Layout::WithHistory(lines))?.drive(move |runtime, fleet| {
             runtime.block_on(async {
                 let bob = page(fleet)?.enroll_and_sign_in(&fleet.site, "bob", 71).await?;
+                for node in &mut fleet.nodes {
+                    send_heartbeat(node, None, None).await?;
+                }
                 let mut nodes = WaitingNodes::start(fleet, size).await?;
                 if is_large {
                     // The index of the audit log is no part of the job's cost.
                     page(fleet)?.fetch(&bob, "/audit").await?;
+                    // Nor is what the nodes reported meanwhile.
+                    nodes.wait_until_online(Instant::now()).await?;
                     measure_one_job(fleet, &mut nodes, count, &mut table).await?;
                     measure_pages(fleet, &bob, count, &mut table).await?;
                 } else {

@@ -35,8 +35,8 @@ pub(crate) const NOT_DONE: u8 = 2;
 /// The time between two polls is a tenth of the time so far, within these bounds, since most jobs are short.
 const POLL_GAP_MIN: Duration = Duration::from_millis(5);
 const POLL_GAP_MAX: Duration = Duration::from_millis(200);
-/// Added for each node, because every poll lists them all: one second for 20,000.
-const POLL_GAP_PER_NODE: Duration = Duration::from_micros(50);
+/// Added for each node, because every poll lists them all: one second for 5,000.
+const POLL_GAP_PER_NODE: Duration = Duration::from_micros(200);
 /// With fewer nodes, results are fetched individually.
 const PAGED_NODES_MIN: usize = 10;
 pub(crate) const RETRY_GAP: Duration = Duration::from_secs(1);

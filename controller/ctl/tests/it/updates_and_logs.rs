@@ -387,14 +387,14 @@ fn last_lines_beyond_one_answer_are_read_by_position() {
     let run = site.run(&["logs", one.hostname.as_str(), "-n", "4"]);
     let printed = String::from_utf8(run.stdout).unwrap();
     assert_eq!(printed.lines().map(|line| &line[21..]).collect::<String>(), "cdef");
-    let asked = |call: &crate::server::SeenRequest| {
+    let requests = |call: &crate::server::SeenRequest| {
         let body: serde_json::Value = serde_json::from_str(&parse_json::<QueryForm>(&call.body).body).unwrap();
         ["since", "until", "position"]
             .map(|name| body[name].as_str().unwrap_or("-").replace("2026-01-01T00:00:", ""))
             .join(" ")
     };
-    let asked = Vec::from_iter(server.finish()[1..].iter().map(asked));
-    assert_eq!(asked, ["- - -", "- 04Z -", "03Z 05Z empty", "03Z 05Z c", "03Z 05Z e"]);
+    let requests = Vec::from_iter(server.finish()[1..].iter().map(requests));
+    assert_eq!(requests, ["- - -", "- 04Z -", "03Z 05Z empty", "03Z 05Z c", "03Z 05Z e"]);
 }
 
 #[test]

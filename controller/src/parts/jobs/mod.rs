@@ -175,6 +175,7 @@ impl Jobs {
 
     /// Records which jobs are running, and deletes old results and those of removed nodes.
     pub(super) fn tick(&self) {
+        self.long_polls.end_all_turns();
         self.record_running_jobs();
         if let Err(error) = self.prune_results() {
             tracing::warn!("cannot delete old results: {}", error_chain(&*error));

@@ -178,7 +178,7 @@ impl DeliveryState {
     fn wake_if_orders_waiting(&mut self, node: &NodeId) {
         if self.waiting.contains_key(node) {
             self.wakes.insert(node.clone(), Duration::ZERO);
-            self.long_polls.wake(node);
+            self.long_polls.wake_in_turn(node);
         }
     }
 
@@ -187,7 +187,7 @@ impl DeliveryState {
         if self.probes.get(node).is_none_or(|probe| probe.wave != wave) {
             self.probes.insert(node.clone(), Probe { wave, is_answered: false });
             self.wakes.insert(node.clone(), Duration::ZERO);
-            self.long_polls.wake(node);
+            self.long_polls.wake_in_turn(node);
         }
     }
 
@@ -316,6 +316,7 @@ impl DeliveryState {
     ) -> OrdersReply {
         if caller.kind != CallerKind::Refused {
             self.wakes.remove(node);
+            self.long_polls.end_turn(node);
             report.outcomes.iter().for_each(|outcome| self.record_outcome(node, outcome, now, since_boot));
             report.freshness.iter().for_each(|nonce| self.record_freshness_query(node, caller, nonce, since_boot));
         }
