@@ -58,13 +58,15 @@ pub(in crate::parts) struct IndexedOrder {
     node_count: Option<usize>,
     jobs_ended: usize,
     is_discarded: bool,
+    /// The log does not say whether a stopped job had started.
+    has_stopped_job: bool,
     pub(in crate::parts) script_sha256: Option<Digest>,
 }
 
 impl IndexedOrder {
     /// Whether the log has all that the stored order could say about its nodes and their results.
     pub(in crate::parts) fn is_complete(&self) -> bool {
-        self.jobs_ended > 0 && self.node_count == Some(self.jobs_ended)
+        self.jobs_ended > 0 && self.node_count == Some(self.jobs_ended) && !self.has_stopped_job
     }
 }
 
@@ -145,6 +147,7 @@ impl ActIndex {
         let Some(order) = &mut act.order else { return };
         if let Some(job) = entry.job {
             (order.jobs_ended, order.script_sha256) = (order.jobs_ended + 1, job.script_sha256);
+            order.has_stopped_job |= stage == Some(NodeStage::Stopped);
         }
         if matches!(entry.action, AuditAction::OrderSigned | AuditAction::OrderGiven) {
             let mut common = Act::clone(&act.common);
