@@ -184,7 +184,8 @@ function update() {
 }
 
 export const ACTS = {
-  start: () => {
+  start: (part) => {
+    if (part !== by('logs-form')) return;
     // Typing filters the lines at hand, and Enter has the server search the whole log.
     by('search').addEventListener('input', () => (searched && !by('search').value ? update() : draw(blocks)));
     by('search').addEventListener('keydown', ({ key, isComposing }) => key === 'Enter' && !isComposing && update());
