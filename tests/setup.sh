@@ -253,7 +253,7 @@ callers() {
 }
 
 ! needs nodes || as_root || fail 'container nodes need root, for their namespaces and mounts. Run the same command with sudo.'
-! needs alerts || command -v go >/dev/null || fail 'Go is missing, which builds some servers that tests talk to. Install Go 1.25 or later.'
+! needs alerts || command -v go >/dev/null || fail 'Go is missing, which builds some servers that tests talk to. Install Go 1.27 or later.'
 qualification/cargo.sh --version >/dev/null 2>&1 ||
   fail "cargo, or the toolchain that rust-toolchain.toml names, is missing for $(id -un). Install Rust with rustup."
 mkdir -p target

@@ -1,6 +1,6 @@
 module choria-peer
 
-go 1.25.0
+go 1.27
 
 require github.com/choria-io/tokens v0.0.4
 

@@ -27,7 +27,7 @@ use tokio::net::unix::pipe;
 use tokio::time::timeout;
 use zbus::export::futures_core::Stream as _;
 use zbus::proxy::SignalStream;
-use zbus::zvariant::{Fd, OwnedObjectPath, OwnedValue, Type, Value};
+use zbus::{Fd, OwnedObjectPath, OwnedVariant, Type, Variant};
 use zbus::{Connection, Proxy, connection};
 
 use super::direct::DirectConnection;
@@ -85,10 +85,10 @@ impl SystemBus {
 
     async fn get_property<R>(&self, path: &str, interface: &str, name: &str) -> zbus::Result<R>
     where
-        R: TryFrom<OwnedValue, Error = zbus::zvariant::Error>,
+        R: TryFrom<OwnedVariant, Error = zbus::Error>,
     {
         let reply = self.0.call_method(Some(SYSTEMD), path, Some(PROPERTIES), "Get", &(interface, name)).await?;
-        Ok(reply.body().deserialize::<OwnedValue>()?.try_into()?)
+        Ok(reply.body().deserialize::<OwnedVariant>()?.try_into()?)
     }
 
     async fn start_transient_unit(&self, name: &str, properties: Properties) -> zbus::Result<OwnedObjectPath> {
@@ -107,9 +107,9 @@ impl DirectConnection {
 
     async fn get_property<R>(&mut self, path: &str, interface: &str, name: &str) -> zbus::Result<R>
     where
-        R: TryFrom<OwnedValue, Error = zbus::zvariant::Error>,
+        R: TryFrom<OwnedVariant, Error = zbus::Error>,
     {
-        Ok(self.call_method::<OwnedValue>(path, PROPERTIES, "Get", &(interface, name)).await?.try_into()?)
+        Ok(self.call_method::<OwnedVariant>(path, PROPERTIES, "Get", &(interface, name)).await?.try_into()?)
     }
 
     /// Loading also succeeds for a unit that does not exist, which is then `inactive`.
@@ -257,7 +257,7 @@ impl Systemd {
         let (run, (mut sender, receiver)) = (program.invocation(), pipe::pipe()?);
         timeout(DRAIN_LIMIT, sender.write_all(input)).await.map_err(|_| timeout_error(run.label, DRAIN_LIMIT))??;
         drop(sender);
-        let stdin = ("StandardInputFileDescriptor", Value::from(Fd::from(receiver.into_blocking_fd()?)));
+        let stdin = ("StandardInputFileDescriptor", Variant::from(Fd::from(receiver.into_blocking_fd()?)));
         run_within_limit(&run, vec![stdin]).await
     }
 
@@ -396,12 +396,12 @@ impl Runner for Systemd {
         let run = program.invocation();
         let (mut properties, mut pipes) = invocation_properties(&run)?;
         // The program ends with the pipe, and following a log must not fill the journal with starts of units.
-        let quiet = || ("LogLevelMax", Value::from(nix::libc::LOG_NOTICE));
+        let quiet = || ("LogLevelMax", Variant::from(nix::libc::LOG_NOTICE));
         properties.retain(|(name, _)| !matches!(*name, "AddRef" | "SuccessExitStatus"));
         properties.extend([
-            ("IgnoreSIGPIPE", Value::from(false)),
+            ("IgnoreSIGPIPE", Variant::from(false)),
             // journalctl exits with 1 if a search finds nothing.
-            ("SuccessExitStatus", Value::from((vec![1_i32], vec![nix::libc::SIGPIPE]))),
+            ("SuccessExitStatus", Variant::from((vec![1_i32], vec![nix::libc::SIGPIPE]))),
             quiet(),
         ]);
         let name = unique_unit_name(&run)?;
@@ -500,10 +500,10 @@ struct CapturedPipe {
 
 impl CapturedPipe {
     /// Also returns the writing end, for PID 1.
-    fn new(max_bytes: usize) -> std::io::Result<(Self, Value<'static>)> {
+    fn new(max_bytes: usize) -> std::io::Result<(Self, Variant<'static>)> {
         let (sender, receiver) = pipe::pipe()?;
         let captured = Self { receiver, is_open: true, bytes: Vec::new(), max_bytes };
-        Ok((captured, Value::from(Fd::from(sender.into_blocking_fd()?))))
+        Ok((captured, Variant::from(Fd::from(sender.into_blocking_fd()?))))
     }
 
     const fn is_full(&self) -> bool {
@@ -556,28 +556,28 @@ fn invocation_properties(invocation: &Invocation) -> std::io::Result<(Properties
     refuse_variables(&invocation.arguments)?;
     let mut properties = base_unit_properties(&invocation.path, &invocation.arguments, invocation.sandbox);
     properties.extend([
-        ("Description", Value::from(format!("Lucia node agent: {}", invocation.label))),
-        ("Type", Value::from("oneshot")),
-        ("AddRef", Value::from(true)),
-        ("Environment", Value::from(ENVIRONMENT.to_vec())),
+        ("Description", Variant::from(format!("Lucia node agent: {}", invocation.label))),
+        ("Type", Variant::from("oneshot")),
+        ("AddRef", Variant::from(true)),
+        ("Environment", Variant::from(ENVIRONMENT.to_vec())),
         ("TimeoutStartUSec", to_micros_value(invocation.limit)),
         // getent's status for "not found", which should not be logged as a unit failure.
-        ("SuccessExitStatus", Value::from((vec![2_i32], Vec::<i32>::new()))),
-        ("KillMode", Value::from("control-group")),
+        ("SuccessExitStatus", Variant::from((vec![2_i32], Vec::<i32>::new()))),
+        ("KillMode", Variant::from("control-group")),
     ]);
-    properties.extend(invocation.writable.map(|dir| ("ReadWritePaths", Value::from(vec![dir.to_owned()]))));
+    properties.extend(invocation.writable.map(|dir| ("ReadWritePaths", Variant::from(vec![dir.to_owned()]))));
     if invocation.sandbox == Sandbox::RuntimeCheck {
         // These run twice a minute, and a missing Compose must not count as a failed unit or fill the journal.
         properties.extend([
-            ("SuccessExitStatus", Value::from(((1..=255).collect::<Vec<i32>>(), Vec::<i32>::new()))),
-            ("LogLevelMax", Value::from(nix::libc::LOG_NOTICE)),
+            ("SuccessExitStatus", Variant::from(((1..=255).collect::<Vec<i32>>(), Vec::<i32>::new()))),
+            ("LogLevelMax", Variant::from(nix::libc::LOG_NOTICE)),
         ]);
     }
     if invocation.needs_run_sshd {
         properties.extend([
-            ("RuntimeDirectory", Value::from(vec!["sshd".to_owned()])),
-            ("RuntimeDirectoryMode", Value::from(0o755_u32)),
-            ("RuntimeDirectoryPreserve", Value::from("yes")),
+            ("RuntimeDirectory", Variant::from(vec!["sshd".to_owned()])),
+            ("RuntimeDirectoryMode", Variant::from(0o755_u32)),
+            ("RuntimeDirectoryPreserve", Variant::from("yes")),
         ]);
     }
     let (output, to_output) = CapturedPipe::new(invocation.output_max)?;

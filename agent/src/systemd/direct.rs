@@ -13,8 +13,9 @@ use serde::de::DeserializeOwned;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::UnixStream;
 use zbus::message::Type::{Error as ErrorReply, MethodReturn, Signal};
-use zbus::zvariant::serialized::{Context, Data};
-use zbus::zvariant::{NATIVE_ENDIAN, OwnedValue, Type};
+use zbus::wire::serialized::{Context, Data};
+use zbus::wire::NATIVE_ENDIAN;
+use zbus::{OwnedVariant, Type};
 use zbus::{Error, Message, Result};
 
 const SOCKET: &str = "/run/systemd/private";
@@ -84,7 +85,7 @@ impl DirectConnection {
     pub(super) async fn receive_signal<R: DeserializeOwned + Type>(&mut self, name: &str) -> Result<R> {
         loop {
             let Received { kind, header, body } = self.receive().await?;
-            let (.., fields) = decode::<Header<BTreeMap<u8, OwnedValue>>>(&header)?;
+            let (.., fields) = decode::<Header<BTreeMap<u8, OwnedVariant>>>(&header)?;
             let member = fields.get(&MEMBER_FIELD).and_then(|member| <&str>::try_from(member).ok());
             if kind == Signal as u8 && member == Some(name) {
                 return decode(&body);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use lucia_proto::orders::{OrderId, OrderKind};
-use zbus::zvariant::Value;
+use zbus::Variant;
 
 use crate::host::root::{AGENT_BINARY, JOBS, RELEASES_HOME};
 
@@ -13,7 +13,7 @@ const STOP_LIMIT: Duration = Duration::from_secs(10);
 const BACKSTOP: Duration = Duration::from_secs(20);
 
 /// Properties of a transient unit, as `StartTransientUnit` takes them.
-pub(super) type Properties = Vec<(&'static str, Value<'static>)>;
+pub(super) type Properties = Vec<(&'static str, Variant<'static>)>;
 
 /// What a unit may do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -148,7 +148,7 @@ pub(super) fn base_unit_properties(path: &str, arguments: &[String], sandbox: Sa
     properties
 }
 
-pub(super) fn to_micros_value(span: Duration) -> Value<'static> {
+pub(super) fn to_micros_value(span: Duration) -> Variant<'static> {
     u64::try_from(span.as_micros()).unwrap_or(u64::MAX).into()
 }
 

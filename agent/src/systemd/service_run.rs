@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use zbus::zvariant::OwnedValue;
+use zbus::OwnedVariant;
 
 /// `CLD_EXITED` (waitid(2)): the program exited normally.
 pub(super) const EXITED: i32 = 1;
@@ -36,7 +36,7 @@ pub enum RunPhase {
 }
 
 impl ServiceRun {
-    pub(super) fn from_properties(properties: &BTreeMap<String, OwnedValue>) -> Option<Self> {
+    pub(super) fn from_properties(properties: &BTreeMap<String, OwnedVariant>) -> Option<Self> {
         let text = |name: &str| <&str>::try_from(&**properties.get(name)?).ok();
         let number = |name: &str| i32::try_from(&**properties.get(name)?).ok();
         let (has_exited, status) = (number("ExecMainCode")? == EXITED, number("ExecMainStatus")?);
