@@ -18,8 +18,11 @@ async function save(button) {
     path = answer.headers.get('Link')?.match(/<(.*)>/)[1];
     showNotice(`Exporting part ${parts.length}…`, false, button);
   }
-  const download = `lucia-${location.pathname.slice(1)}.csv`;
-  const href = URL.createObjectURL(new Blob(parts, { type: 'text/csv' }));
+  return saveFile(new Blob(parts, { type: 'text/csv' }), `lucia-${location.pathname.slice(1)}.csv`, button);
+}
+
+export function saveFile(blob, download, button) {
+  const href = URL.createObjectURL(blob);
   Object.assign(document.createElement('a'), { href, download }).click();
   setTimeout(() => URL.revokeObjectURL(href), 60000);
   return showNotice(`Saved ${download}.`, false, button);

@@ -138,6 +138,19 @@ async function soFar(button) {
   }
 }
 
+async function saveWholeOutput(button) {
+  const [node, order, length, parts] = [keyOf(button), orderOf(button), Number(button.dataset.length), []];
+  for (let offset = 0; offset < length;) {
+    const { execStatus } = await call('POST', `/api/host/nodes/${node}/asks`, { kind: 'exec-status', body: JSON.stringify({ order, offset }) });
+    const chunk = bytes(execStatus.chunk ?? '');
+    offset += chunk.length;
+    if (!chunk.length || offset > length) throw new Error("The node's copy of the output does not match its result.");
+    parts.push(chunk);
+    showNotice(`Fetched ${offset} of ${length} bytes…`, false, button);
+  }
+  return (await import('./export.js')).saveFile(new Blob(parts), `lucia-${job().code}-${node.slice(0, 12)}.txt`, button);
+}
+
 function parseLabels(text) {
   return Object.fromEntries(text.split(/[\s,]+/).filter(Boolean).map((pair) => {
     if (/^[a-z\d][\w.-]{0,31}=[a-z\d][\w.-]{0,62}$/i.test(pair)) return pair.split('=');
@@ -182,6 +195,7 @@ export const ACTS = {
   'run-form': () => order({ ...readScript(), timeoutSeconds: by('timeout').valueAsNumber, memoryMib: by('memory').valueAsNumber || undefined, account: by('user').value === 'root' ? undefined : by('user').value }),
   'restart-form': () => order(kind() === 'restart' ? { anyway: by('anyway').checked } : { service: by('service').value.trim().replace(/(\.service)?$/, '.service') }),
   'so-far': soFar,
+  'whole-output': saveWholeOutput,
   stop: async (button) => {
     const code = await draft('exec-stop', button.dataset.nodes.split(' '), JSON.stringify({ order: orderOf(button) }));
     if (job().passkeys) await signHere({ dataset: { ...job(), code } });

@@ -126,6 +126,22 @@ async fn full_disk_hides_no_removal_from_a_running_job() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn full_disk_runs_scripts_and_spares_the_revocations_room() {
+    let (world, mut machine) = idle_node().await;
+    let _full = decide_with(&machine.root().state(), |step, path| match step {
+        "replace/write" => StepFate::Fail(nix::libc::ENOSPC),
+        "reserve/write" if path.ends_with("orders.json") => panic!("a script took the room of revocations"),
+        _ => StepFate::Live,
+    });
+    for number in 1..=10 {
+        let draft = world.exec(&alice(), &machine, 2, number);
+        let result = world.wait_for_result(&mut machine, &draft).await;
+        assert_eq!((result.summary.end, result.output.unescaped_bytes().len()), (JobEnd::Done, 32 * 1024));
+        assert_eq!(machine.init.ran.take(), [id(&draft)]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn returning_node_runs_only_unexpired_orders() {
     let (world, mut machine) = idle_node().await;
     machine.reboot(0);

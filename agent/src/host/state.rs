@@ -37,6 +37,13 @@ const RESERVED: [StateFile; 8] = [
 ];
 /// How much a reserved file can grow on a full disk: about 128 revocations in `orders.json`.
 const GROWTH_MAX: u64 = 64 * 1024;
+/// How much scripts can add to `orders.json` on a full disk, on top of that.
+const SCRIPT_ROOM: u64 = 64 * 1024;
+
+/// The spares in which `orders.json` takes scripts on a full disk.
+fn script_pool() -> Vec<FileName> {
+    ["scripts-0", "scripts-1"].into_iter().filter_map(|slot| FileName::new(slot).ok()).collect()
+}
 
 /// The table of state files, with each one's name and maximum size.
 macro_rules! state_files {
@@ -364,13 +371,33 @@ impl StateDir {
         dir.replace_using_reserve(&file.file_name()?, text.as_bytes(), MODE).map_err(StateError::Write)
     }
 
+    /// Replaces `orders.json` for a script. On a full disk it uses room of its own, and only while the file's reserve
+    /// still has all the room that revocations need.
+    ///
+    /// # Errors
+    /// [`StateError::Write`], [`StateError::ReadOnly`].
+    pub fn replace_orders_for_script(&self, value: &impl Serialize) -> Result<(), StateError> {
+        let (dir, file) = (self.writable_dir()?, StateFile::Orders);
+        let (name, text) = (file.file_name()?, file.to_json(value)?);
+        let needed = file.max_bytes().min(text.len() as u64 + GROWTH_MAX);
+        match self.replace(file, text.as_bytes()) {
+            Err(StateError::Write(WriteError::Full { .. })) if needed <= dir.reserved_bytes(&name) => {
+                dir.write_into_pool(&name, text.as_bytes(), false, &script_pool()).map_err(StateError::Write)
+            }
+            written => written,
+        }
+    }
+
     /// Sets room aside for [`StateDir::replace_json_using_reserve`], as far as the disk has any.
     pub fn restore_reserve(&self) {
-        let room = |file: StateFile| {
+        let room = |file: StateFile, growth| {
             let size = self.path().join(file.as_str()).metadata().map_or(0, |file| file.len());
-            Some((file.file_name().ok()?, file.max_bytes().min(size + GROWTH_MAX)))
+            file.max_bytes().min(size + growth)
         };
-        self.set_reserve(&RESERVED.into_iter().filter_map(room).collect::<Vec<_>>());
+        let growth = |file| GROWTH_MAX + if file == StateFile::Orders { SCRIPT_ROOM } else { 0 };
+        let files = RESERVED.into_iter().filter_map(|file| Some((file.file_name().ok()?, room(file, growth(file)))));
+        let scripts = script_pool().into_iter().map(|slot| (slot, room(StateFile::Orders, SCRIPT_ROOM)));
+        self.set_reserve(&files.chain(scripts).collect::<Vec<_>>());
     }
 
     /// Frees that room, which may hold former contents.

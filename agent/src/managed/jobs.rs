@@ -18,7 +18,7 @@ use crate::host::write_error::{disk_state_unknown, tolerate_write_error};
 use crate::host::{boot, error_chain};
 use crate::orders::inbox::OrderInbox;
 use crate::orders::job::files::{JobFile, JobFiles, OUTPUTS_WAITING_MAX};
-use crate::orders::job::{Clearance, JobPhase, JobStep, end_by_verdict, next_step};
+use crate::orders::job::{Clearance, JobPhase, JobStep, end_by_verdict, next_step, whole_output};
 use crate::orders::job_for_order;
 use crate::orders::record::{OrderRecord, verified_body};
 use crate::queries::logs;
@@ -186,6 +186,13 @@ impl<'a, R: Runner + JobRunner> JobsLoop<'a, R> {
         let orders = self.unreported_jobs()?;
         if orders.is_empty() {
             self.pause = IDLE;
+            whole_output::prune(self.root, self.shared.clock.now());
+            match JobFiles::open_or_create(self.root).and_then(|files| files.restore_reserve()) {
+                Err(error) if disk_state_unknown(&error) => return Err(error),
+                // `why` reports a full disk.
+                Err(error) => tracing::debug!("cannot set room aside for jobs: {}", error_chain(&*error)),
+                Ok(()) => {}
+            }
             return Ok(Vec::new());
         }
         let units = match orders.as_slice() {

@@ -12,7 +12,7 @@ use lucia_proto::node::results::JobSummary;
 use lucia_proto::orders::{Exec, Interpreter};
 
 use super::job::process::{JobProcess, RunAsJob};
-use crate::host::command::isolated_command;
+use crate::host::command::clean_command;
 use crate::keys::passwd::{self, LocalAccount};
 use crate::owners::policy;
 use crate::systemd::job::{JobLimits, Sandbox};
@@ -54,12 +54,18 @@ impl RunAsJob for Exec {
         file.and_then(|mut file| file.write_all(self.script.as_str().as_bytes()))
             .and_then(|()| chown(&script, Some(uid), None))
             .or_failed("cannot write the script to /run")?;
-        let mut command = isolated_command("/usr/bin/nice");
-        command.args(["-n", "20", "/usr/bin/setpriv"]);
-        command.args([format!("--reuid={uid}"), format!("--regid={gid}")]).args(["--init-groups", "--", interpreter]);
+        let is_root = (uid, gid) == (0, 0);
+        let mut command = clean_command(if is_root { interpreter } else { "/usr/bin/setpriv" });
+        if !is_root {
+            command.args([format!("--reuid={uid}"), format!("--regid={gid}")]).args([
+                "--init-groups",
+                "--",
+                interpreter,
+            ]);
+        }
         command.args(options).arg(script).envs([("HOME", home.as_str()), ("USER", user), ("LOGNAME", user)]);
         command.current_dir(if Path::new(&home).is_dir() { &home } else { "/" });
-        process.run_until_exit_or_stop(command).await.map(Some)
+        process.run_script(command).await.map(Some)
     }
 }
 

@@ -308,6 +308,10 @@ impl OrderInbox {
                     self.persist_revocation(state, next)?;
                 } else if next.pending_shutdown().is_some() {
                     self.persist_record(state, next)?;
+                } else if verified_body(signed)
+                    .is_some_and(|body| matches!(body.kind(), OrderKind::Exec | OrderKind::ExecStop))
+                {
+                    self.persist_record_with(state, next, OrderRecord::write_for_script)?;
                 } else {
                     self.persist_record_with(state, next, OrderRecord::write)?;
                 }
@@ -424,7 +428,11 @@ impl OrderInbox {
     /// [`StateError`]: it stays there, and its file keeps it from starting again.
     pub fn dequeue_job(&mut self, state: &StateDir, order: OrderId) -> Result<(), StateError> {
         let next = self.record.as_ref().and_then(|record| record.without_job(order));
-        next.map_or(Ok(()), |next| self.persist_record(state, next))
+        let write = |record: &OrderRecord, state: &StateDir| match record.write_for_script(state) {
+            Err(StateError::Write(lucia_durable::WriteError::Full { .. })) => record.write_using_reserve(state),
+            written => written,
+        };
+        next.map_or(Ok(()), |next| self.persist_record_with(state, next, write))
     }
 
     /// Returns whether another job must wait at the controller.

@@ -9,6 +9,7 @@ pub(super) mod download;
 pub mod files;
 pub mod process;
 pub mod signers;
+pub mod whole_output;
 
 use std::time::Duration;
 

@@ -256,6 +256,14 @@ impl OrderRecord {
         state.replace_json_using_reserve(StateFile::Orders, self)
     }
 
+    /// Like [`Self::write`], for a script, which may be the one that frees the disk.
+    ///
+    /// # Errors
+    /// As [`Self::write`].
+    pub fn write_for_script(&self, state: &StateDir) -> Result<(), StateError> {
+        state.replace_orders_for_script(self)
+    }
+
     /// Returns the format in which it is written.
     #[must_use]
     pub const fn format(&self) -> u64 {

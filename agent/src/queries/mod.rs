@@ -49,7 +49,7 @@ impl<R: Runner> QuerySources<'_, R> {
     async fn run_query(&self, body: QueryBody) -> Result<String, Failure> {
         let answer = match body {
             QueryBody::ExecStatus(query) => {
-                json::to_string(&exec_status::read_progress(&query, self.root, &self.inbox.borrow()))
+                json::to_string(&exec_status::read_progress(&query, self.root, &self.inbox.borrow())?)
             }
             QueryBody::CheckUpdates(query) => json::to_string(&match query.stack {
                 Some(stack) => self.images.request(self.root, stack, Instant::now())?,

@@ -14,6 +14,7 @@ use lucia_people::api::waves::{RolloutView, WAVES_MAX, WaveState, WaveView};
 use lucia_people::text::display::actor_display_name;
 use lucia_people::text::update_text::{UpdateSections, install_result_sections};
 use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::limits::WHOLE_OUTPUT_MAX;
 use lucia_proto::base::limits::{
     ORDER_NODES_MAX, SCRIPT_MAX, SCRIPT_MEMORY_DEFAULT_MIB, SCRIPT_MEMORY_MIB, SCRIPT_SECONDS_MAX,
 };
@@ -93,6 +94,8 @@ pub(crate) struct JobFacts {
     pub(super) is_narrowed: bool,
     /// Escaped for display.
     outputs: BTreeMap<NodeId, String>,
+    /// The length of each output that was cut, and that its node may have in full.
+    whole_lengths: BTreeMap<NodeId, u64>,
     /// What `install-updates` changed.
     changes: BTreeMap<NodeId, UpdateSections>,
     /// Its waves, if there are several.
@@ -116,6 +119,7 @@ impl JobFacts {
         // Failures get the room first.
         ended.sort_by_key(|node| node.stage == NodeStage::Done);
         let (mut outputs, mut changes, mut size) = (BTreeMap::new(), BTreeMap::new(), 0);
+        let mut whole_lengths = BTreeMap::new();
         for node in ended.into_iter().take(OUTPUTS_MAX) {
             if size < OUTPUT_BYTES_MAX
                 && let Some((printed, updates)) = lookup_output(&node.node_id)
@@ -125,6 +129,9 @@ impl JobFacts {
                 if let Some(facts) = updates.as_deref().map(install_result_sections) {
                     size += facts.iter().flat_map(|(_, lines)| lines).map(String::len).sum::<usize>();
                     changes.insert(node.node_id.clone(), facts);
+                }
+                if printed.omitted_bytes > 0 && printed.total_bytes() <= WHOLE_OUTPUT_MAX as u64 {
+                    whole_lengths.insert(node.node_id.clone(), printed.total_bytes());
                 }
                 size += text.len();
                 outputs.insert(node.node_id.clone(), text);
@@ -140,6 +147,7 @@ impl JobFacts {
             progress,
             is_narrowed: only_node.is_some(),
             outputs,
+            whole_lengths,
             changes,
             rollout: None,
             page: NonZeroUsize::MIN,
@@ -181,6 +189,11 @@ impl JobFacts {
         let Some(rollout) = &self.rollout else { return Some(self.progress.order) };
         let own = rollout.waves.iter().find(|wave| wave.nodes.iter().any(|one| one.node_id == *node))?;
         own.has_wave_state(WaveState::Started).then_some(own.order)
+    }
+
+    /// The order and the length of a script's whole output, if this node may have more than the result.
+    pub(super) fn whole_output(&self, node: &NodeId) -> Option<(OrderId, u64)> {
+        Some((self.started_order(node)?, *self.whole_lengths.get(node).filter(|_| self.is_script())?))
     }
 
     /// Whether a wave of its rollout is running.

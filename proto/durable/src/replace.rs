@@ -147,6 +147,21 @@ impl PrivateDir {
         self.replace_prepared(name, &[], mode, write)
     }
 
+    /// Like [`PrivateDir::replace`], without waiting for the disk. After a power cut the file may be old, missing or damaged.
+    ///
+    /// # Errors
+    /// As [`PrivateDir::replace`].
+    pub fn replace_unsynced(&self, name: &FileName, bytes: &[u8], mode: u32) -> Result<(), WriteError> {
+        let _one = self.lock_writer();
+        let path = self.entry_path(name);
+        self.check_lease(&path)?;
+        let staged = self.write_pending(name, bytes, mode).and_then(|_| {
+            run_step("replace/rename", &path, || self.rename_pending(name))
+                .map_err(|stop| write_error("rename", &path, stop))
+        });
+        staged.inspect_err(|err| self.discard_pending(name, err))
+    }
+
     pub(crate) fn replace_prepared(
         &self,
         name: &FileName,

@@ -3,9 +3,12 @@
 //! Each such file has a hidden spare, whose inode and blocks are allocated in advance. The new contents are written into the
 //! spare, which then changes places with the file. Nothing is freed first, so no other process can take the room, and the old
 //! file is the next spare. A file system that copies on write may still need free space.
+//!
+//! Files that come and go share a *pool* of spares instead. A file that is written into one is padded with spaces, so that it
+//! frees no block, and its room returns to the pool when it is replaced or removed.
 
 use std::fs::File;
-use std::io::{self, Write as _};
+use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::MetadataExt as _;
 
 use nix::errno::Errno;
@@ -61,18 +64,87 @@ impl PrivateDir {
         })
         .map_err(|stop| write_error("write", &path, stop))?;
         run_step("reserve/sync", &path, || spare.sync_all()).map_err(|stop| write_error("sync", &path, stop))?;
-        run_step("reserve/swap", &path, || self.swap_with_spare(name))
+        run_step("reserve/swap", &path, || self.swap(&name.spare_name(), name))
             .map_err(|stop| write_error("rename", &path, stop))?;
         // The room that this write did not need is free now, unless another process was faster.
         let _ = self.grow_spare(name, room);
         self.sync_directory("reserve/dir-sync", &path)
     }
 
-    fn swap_with_spare(&self, name: &FileName) -> io::Result<()> {
-        let spare = name.spare_name();
-        match renameat2(self.fd(), spare.as_str(), self.fd(), name.as_str(), RenameFlags::RENAME_EXCHANGE) {
+    /// Writes a text file into a spare of `pool`, padded with spaces. Call it after [`PrivateDir::replace`] or, with
+    /// `is_new`, [`PrivateDir::create_new`] has found the disk full. Processes can share a pool, which
+    /// [`PrivateDir::set_reserve`] fills.
+    ///
+    /// # Errors
+    /// As those two; [`WriteError::Full`] if no spare is large enough.
+    pub fn write_into_pool(
+        &self,
+        name: &FileName,
+        bytes: &[u8],
+        is_new: bool,
+        pool: &[FileName],
+    ) -> Result<(), WriteError> {
+        let _one = self.lock_writer();
+        let (path, pending) = (self.entry_path(name), name.pending_name());
+        self.check_lease(&path)?;
+        let staged = run_step("pool/write", &path, || {
+            // Only one process can win the rename.
+            let claim =
+                |slot: &&FileName| renameat(self.fd(), slot.spare_name().as_str(), self.fd(), pending.as_str()).is_ok();
+            pool.iter()
+                .filter(|slot| self.reserved_bytes(slot) >= bytes.len() as u64)
+                .find(claim)
+                .ok_or(Errno::ENOSPC)?;
+            let mut file = self.open_file(&pending, OFlag::O_RDWR, Mode::empty())?;
+            let padding = file.metadata()?.len().saturating_sub(bytes.len() as u64);
+            io::copy(&mut bytes.chain(io::repeat(b' ').take(padding)), &mut file)?;
+            file.sync_all()
+        })
+        .and_then(|()| {
+            run_step("pool/swap", &path, || {
+                if is_new { self.rename_pending_no_replace(name) } else { self.swap(&pending, name) }
+            })
+        });
+        let _ = self.return_to_pool(&pending, pool);
+        staged.map_err(|stop| write_error("write", &path, stop))?;
+        self.sync_directory("pool/dir-sync", &path)
+    }
+
+    /// Removes a file without waiting for the disk, so a power cut may bring it back. If `pool` lacks room, it gets the file's.
+    ///
+    /// # Errors
+    /// [`WriteError::Failed`] if it still exists.
+    pub fn remove_into_pool(&self, name: &FileName, pool: &[FileName]) -> Result<(), WriteError> {
+        let path = self.entry_path(name);
+        self.check_lease(&path)?;
+        run_step("leftover/unlink", &path, || self.return_to_pool(name.as_str(), pool))
+            .map_err(|stop| write_error("remove", &path, stop))
+    }
+
+    /// Returns how much room is set aside under this name.
+    #[must_use]
+    pub fn reserved_bytes(&self, name: &FileName) -> u64 {
+        self.unshared_bytes(&name.spare_name())
+    }
+
+    /// Returns the size of a regular file that has no second name, and otherwise 0.
+    fn unshared_bytes(&self, entry: &str) -> u64 {
+        let file = self.path().join(entry).symlink_metadata().ok();
+        file.filter(|file| file.is_file() && file.nlink() == 1).map_or(0, |file| file.len())
+    }
+
+    fn return_to_pool(&self, entry: &str, pool: &[FileName]) -> io::Result<()> {
+        let smallest = pool.iter().map(|slot| (self.reserved_bytes(slot), slot)).min_by_key(|(room, _)| *room);
+        match smallest.filter(|(room, _)| *room < self.unshared_bytes(entry)) {
+            Some((_, slot)) => Ok(renameat(self.fd(), entry, self.fd(), slot.spare_name().as_str())?),
+            None => self.unlink_if_exists(entry).map(drop),
+        }
+    }
+
+    fn swap(&self, spare: &str, name: &FileName) -> io::Result<()> {
+        match renameat2(self.fd(), spare, self.fd(), name.as_str(), RenameFlags::RENAME_EXCHANGE) {
             // The file is new, or its file system cannot exchange names.
-            Err(Errno::ENOENT | Errno::EINVAL) => Ok(renameat(self.fd(), spare.as_str(), self.fd(), name.as_str())?),
+            Err(Errno::ENOENT | Errno::EINVAL) => Ok(renameat(self.fd(), spare, self.fd(), name.as_str())?),
             swapped => Ok(swapped?),
         }
     }
@@ -154,6 +226,31 @@ mod tests {
             drop(plan);
             let _full = fill_disk(&dir, "");
             dir.replace_using_reserve(&a, b"again", 0o600).unwrap();
+        }
+    }
+
+    #[test]
+    fn pool_loses_no_room_and_creates_only_once() {
+        let (_scratch, dir, pool) = reserved();
+        let job = FileName::new("job").unwrap();
+        for _ in 0..3 {
+            dir.write_into_pool(&job, b"started", true, &pool).unwrap();
+            assert!(dir.write_into_pool(&job, b"twice", true, &pool).is_err());
+            dir.write_into_pool(&job, b"end", false, &pool).unwrap();
+            assert_eq!(fs::read_to_string(dir.entry_path(&job)).unwrap(), format!("{:8192}", "end"));
+            dir.remove_into_pool(&job, &pool).unwrap();
+            assert_eq!(pool.each_ref().map(|slot| dir.reserved_bytes(slot)), [8192; 2]);
+        }
+        assert!(matches!(dir.write_into_pool(&job, &[0; 8193], true, &pool), Err(WriteError::Full { .. })));
+    }
+
+    #[test]
+    fn crash_in_the_pool_leaves_old_or_new() {
+        for (step, expected) in [("pool/write", "old"), ("pool/swap", "old"), ("pool/dir-sync", "new")] {
+            let (_scratch, dir, pool) = reserved();
+            let _plan = fill_disk(&dir, step);
+            assert!(matches!(dir.write_into_pool(&pool[0], b"new", false, &pool), Err(WriteError::Crashed { .. })));
+            assert_eq!(fs::read_to_string(dir.entry_path(&pool[0])).unwrap().trim_end(), expected, "{step}");
         }
     }
 

@@ -386,6 +386,10 @@ pub const FOLLOW_UP_GAP: Duration = Duration::from_millis(200);
 pub const QUERIES_MAX: usize = 8;
 /// The body of an ask.
 pub const QUERY_BODY_MAX: usize = 1024;
+/// Bytes of a script's output that its node stores.
+pub const WHOLE_OUTPUT_MAX: usize = 16 << 20;
+/// Bytes of that output in one answer.
+pub const OUTPUT_CHUNK_MAX: usize = 96 * 1024;
 /// A `results` call with its certificates and proof: protects the controller's memory.
 pub const RESULTS_CALL_MAX: usize = 160 * 1024;
 /// Results in one such call: each may be a row.

@@ -11,7 +11,7 @@ use crate::base::extensions::Extensions;
 use crate::node::faults::FAULTS;
 use crate::node::feature::{FeatureName, Features};
 use crate::node::logs::LOG_SEARCH;
-use crate::node::queries::QueryKind;
+use crate::node::queries::{QueryKind, WHOLE_OUTPUT};
 use crate::node::requests::REQUESTS;
 use crate::node::usage::DETAILS;
 use crate::orders::status::STATES;
@@ -114,6 +114,7 @@ pub fn supported_features() -> Features {
         WITHDRAWAL,
         FAULTS,
         LOG_SEARCH,
+        WHOLE_OUTPUT,
     ]);
     let names: Vec<FeatureName> = words.filter_map(|word| word.parse().ok()).collect();
     Features::try_from(names).unwrap_or_default()

@@ -45,20 +45,32 @@ impl JobOutput {
     }
 
     /// [`JobOutput::unescaped_bytes`] as text that is safe to show.
-    ///
-    /// apt and progress bars end their lines with carriage returns. These become line breaks, so they overwrite nothing.
     #[must_use]
     pub fn escaped_text(&self) -> String {
-        let (mut text, mut previous) = (Vec::new(), None);
-        for byte in self.unescaped_bytes() {
-            match (previous.replace(byte), byte) {
-                (Some(b'\r'), b'\r' | b'\n') => {}
-                (_, b'\r') => text.push(b'\n'),
-                _ => text.push(byte),
-            }
-        }
-        escape_bytes(&text)
+        escape_output(&self.unescaped_bytes())
     }
+
+    /// Returns whether `whole` has this output's start, end and length.
+    #[must_use]
+    pub fn is_cut_from(&self, whole: &[u8]) -> bool {
+        whole.len() as u64 == self.total_bytes() && whole.starts_with(&self.head) && whole.ends_with(&self.tail)
+    }
+}
+
+/// Returns a job's output as text that is safe to show.
+///
+/// apt and progress bars end their lines with carriage returns. These become line breaks, so they overwrite nothing.
+#[must_use]
+pub fn escape_output(bytes: &[u8]) -> String {
+    let (mut text, mut previous) = (Vec::new(), None);
+    for &byte in bytes {
+        match (previous.replace(byte), byte) {
+            (Some(b'\r'), b'\r' | b'\n') => {}
+            (_, b'\r') => text.push(b'\n'),
+            _ => text.push(byte),
+        }
+    }
+    escape_bytes(&text)
 }
 
 /// Collects a [`JobOutput`] in bounded memory.
@@ -116,7 +128,10 @@ mod tests {
             for chunk in [7, 65_536] {
                 let captured = output(text.as_bytes(), chunk);
                 assert_eq!((captured.head.len(), captured.omitted_bytes, captured.tail.len()), expected);
-                assert!(text.as_bytes().starts_with(&captured.head) && text.as_bytes().ends_with(&captured.tail));
+                assert!(captured.is_cut_from(text.as_bytes()));
+                for other in [text.replacen('a', "b", 1), text.repeat(2), text.replace('z', "y")] {
+                    assert_eq!(captured.is_cut_from(other.as_bytes()), other == text);
+                }
                 assert_eq!(
                     String::from_utf8(captured.unescaped_bytes()).unwrap().contains(" left out]\n"),
                     expected.1 > 0

@@ -8,9 +8,10 @@ use super::logs::Logs;
 use super::output::JobOutput;
 use super::services::{Containers, Services};
 use super::updates::CheckUpdates;
+use crate::base::bytes::Base64;
 use crate::base::ids::RequestId;
 use crate::base::json::{self, JsonError};
-use crate::base::limits::{JSON_DEPTH_MAX, QUERY_BODY_MAX};
+use crate::base::limits::{JSON_DEPTH_MAX, OUTPUT_CHUNK_MAX, QUERY_BODY_MAX};
 use crate::orders::OrderId;
 
 macro_rules! queries {
@@ -112,15 +113,22 @@ pub enum QueryRefusal {
     Failed,
 }
 
+/// The feature of an agent that accepts `offset` in `exec-status`.
+pub const WHOLE_OUTPUT: &str = "whole-output";
+
 /// Body of `exec-status`, answered by an [`ExecProgress`].
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct ExecStatus {
     /// The `exec` order.
     pub order: OrderId,
+    /// Asks for the whole output of a script that has ended, from this byte on. See [`WHOLE_OUTPUT`].
+    pub offset: Option<u32>,
 }
 
 /// Answer to `exec-status`.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
@@ -129,6 +137,8 @@ pub struct ExecProgress {
     pub state: ExecState,
     /// Its output so far, at most 1 s old.
     pub output: JobOutput,
+    /// With `offset`, in place of `output`: the next bytes of the whole output. Empty at its end.
+    pub chunk: Option<Base64<OUTPUT_CHUNK_MAX>>,
 }
 
 /// The state of a script on its node.

@@ -10,7 +10,7 @@ use lucia_durable::crash_point::{StepFate, decide_with};
 use lucia_proto::node::results::JobEnd;
 use lucia_proto::test_support::TestOwner;
 
-use crate::faults::points::DurableOp::{self, Commit, Create, MakeDir, Remove, Replace};
+use crate::faults::points::DurableOp::{self, Commit, Create, Leftover, MakeDir, Replace};
 use crate::faults::walk::classify_step;
 use crate::world::World;
 
@@ -18,7 +18,7 @@ use crate::world::World;
 const FILES: &[(&str, &[DurableOp])] = &[
     ("agent machine/disk/var/lib/lucia/agent/orders.json", &[Replace]),
     ("agent machine/disk/var/lib/lucia/agent/jobs", &[MakeDir]),
-    ("agent machine/disk/var/lib/lucia/agent/jobs/ID.json", &[Create, Replace, Remove]),
+    ("agent machine/disk/var/lib/lucia/agent/jobs/ID.json", &[Create, Replace, Leftover]),
     ("controller controller/store/orders", &[Commit]),
     ("controller controller/store/results", &[Commit]),
 ];
@@ -75,7 +75,9 @@ async fn walk_a_job(world: World) {
         let audit = world.rows("audit").into_values().collect::<String>();
         assert_eq!(audit.matches("job-ended").count(), usize::from(nth) + 1, "{died:?}");
         // It is empty again, and the next round walks its creation too.
-        std::fs::remove_dir(machine.root().jobs()).unwrap_or_else(|error| panic!("{died:?}: {error}"));
+        let names = std::fs::read_dir(machine.root().jobs()).unwrap().map(|entry| entry.unwrap().file_name());
+        assert_eq!(names.filter(|name| !name.to_string_lossy().starts_with("..job-")).count(), 0, "{died:?}");
+        std::fs::remove_dir_all(machine.root().jobs()).unwrap();
         survived = died.is_none();
         let Some(point) = died else { break };
         hit.insert(point);

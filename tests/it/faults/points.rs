@@ -24,7 +24,7 @@ pub(crate) enum DurableOp {
     Remove,
     /// A transaction of the controller's database. Its "file" is the first table that it writes.
     Commit,
-    /// `PrivateDir::remove_pending_files`.
+    /// `PrivateDir::remove_pending_files` and `remove_into_pool`.
     Leftover,
     /// `AppendFile::open` of a new file.
     Begin,
@@ -87,6 +87,7 @@ pub(crate) const FILES: &[(Program, &str, &[DurableOp])] = {
     use DurableOp::*;
     use Program::{Agent, Controller, Worker};
     &[
+        (Agent, "machine/disk/var/lib/lucia/agent/jobs", &[MakeDir]),
         // The installer.
         (Agent, "machine/installer/var/lib/lucia/agent", &[MakeDir]),
         (Agent, "machine/installer/var/lib/lucia/agent/.lease", &[Take, TakeAgain, Confirm]),
@@ -231,7 +232,7 @@ pub(crate) const WRITES: &[(&str, usize)] = &[
     ("agent/src/ending/cleanup.rs", 1),
     // agent/src/managed/tests/owners/removal.rs walks them, and proto/durable/src/reserve.rs the steps on a full disk.
     ("agent/src/ending/mod.rs", 8),
-    ("agent/src/host/state.rs", 14),
+    ("agent/src/host/state.rs", 15),
     ("agent/src/host/status.rs", 2),
     // For releases and their trials, agent/src/release/store/tests.rs walks them.
     ("agent/src/host/target.rs", 2),
@@ -410,6 +411,9 @@ fn is_write(line: &str, next: &str) -> bool {
         ".replace_using_reserve(",
         ".replace_json_using_reserve(",
         ".remove_key_backups(",
+        ".replace_unsynced(",
+        ".write_into_pool(",
+        ".remove_into_pool(",
         ".replace_all(",
         ".replace_like(",
         ".create_new(",

@@ -1,11 +1,11 @@
-//! `jobs/<order>.json`: a job's start, its output so far, and its end.
+//! `jobs/<order>.json`: a job's start and its end. Until then, its output so far is in `<order>.partial`, which is never synced.
 //!
 //! A file has one writer at a time: the job while its unit exists and no end is recorded, otherwise the daemon. A job
 //! that has a file never starts again, so the file is removed only after the job has left `orders.json`. The exception is
 //! the job of a state order, which starts again until it has an end.
 
 use lucia_daemon::failure::Failure;
-use lucia_durable::{DirRules, FileName, FileRules, FormatVersion, PrivateDir};
+use lucia_durable::{DirRules, FileName, FileRules, FormatVersion, PrivateDir, WriteError};
 use lucia_proto::base::bounded::Version;
 use lucia_proto::base::ids::BootId;
 use lucia_proto::base::json;
@@ -26,6 +26,8 @@ pub const OUTPUTS_WAITING_MAX: usize = 64;
 const FILE_MAX: usize = 128 * 1024;
 const _: () = assert!(OUTPUTS_WAITING_MAX * FILE_MAX <= 8 << 20);
 const MODE: u32 = 0o600;
+/// The job files that have room on a full disk. Starts may take only half, so that running jobs can record their ends.
+const POOL_SIZE: usize = 8;
 
 /// The file of one job.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -80,7 +82,16 @@ fn job_file_name(order: OrderId, suffix: &str) -> Result<FileName, Failure> {
     Ok(FileName::new(&format!("{order}.{suffix}"))?)
 }
 
+fn pool() -> Vec<FileName> {
+    (0..POOL_SIZE).filter_map(|slot| FileName::new(&format!("job-{slot}")).ok()).collect()
+}
+
 impl JobFiles {
+    /// Sets room aside for jobs on a full disk, as far as the disk has any.
+    pub fn restore_reserve(&self) -> Result<(), Failure> {
+        Ok(self.0.set_reserve(&pool().into_iter().map(|slot| (slot, FILE_MAX as u64)).collect::<Vec<_>>())?)
+    }
+
     /// Opens the directory, and creates it for the first job.
     pub fn open_or_create(root: &Root) -> Result<Self, Failure> {
         let (path, rules) = (root.jobs(), DirRules::private());
@@ -105,7 +116,26 @@ impl JobFiles {
             FileRules::private(),
             FormatVersion::in_schema_version_field(1),
         )?;
-        Ok(bytes.into_bytes().map(|bytes| json::from_slice(&bytes, FILE_MAX, JSON_DEPTH_MAX).unwrap_or_default()))
+        let Some(bytes) = bytes.into_bytes() else { return Ok(None) };
+        let mut file: JobFile = json::from_slice(&bytes, FILE_MAX, JSON_DEPTH_MAX).unwrap_or_default();
+        if file.summary.is_none()
+            && let Some(partial) = self.read_partial_output(order)
+            && partial.total_bytes() > file.output.total_bytes()
+        {
+            file.output = partial;
+        }
+        Ok(Some(file))
+    }
+
+    fn read_partial_output(&self, order: OrderId) -> Option<JobOutput> {
+        let contents = self.0.read(&job_file_name(order, "partial").ok()?, FILE_MAX as u64, FileRules::private());
+        json::from_slice(&contents.ok()?.into_bytes()?, FILE_MAX, JSON_DEPTH_MAX).ok()
+    }
+
+    /// Saves the output so far, which a power cut may lose.
+    pub fn write_partial_output(&self, order: OrderId, output: &JobOutput) -> Result<(), Failure> {
+        let (name, text) = (job_file_name(order, "partial")?, json::to_string(output)?);
+        Ok(self.0.replace_unsynced(&name, text.as_bytes(), MODE).map_err(StateError::Write)?)
     }
 
     /// Records a start. Fails if the job has a file already.
@@ -113,12 +143,8 @@ impl JobFiles {
         if self.read(order)?.is_some() {
             return Err(Failure::new(format!("the job for order {} cannot start twice", order.verification_code())));
         }
-        // A script may fill the disk, so reserve space for recording its end. The content does not matter.
-        std::fs::write(self.0.entry_path(&job_file_name(order, "reserve")?), vec![0; 2 * FILE_MAX])?;
         let file = JobFile { start: Some(start), ..JobFile::default() };
-        self.0
-            .create_new(&job_file_name(order, "json")?, json::to_string(&file)?.as_bytes(), MODE)
-            .map_err(StateError::Write)?;
+        self.store(order, &file, true)?;
         Ok(file)
     }
 
@@ -135,13 +161,22 @@ impl JobFiles {
 
     /// Replaces a job's file.
     pub fn write(&self, order: OrderId, file: &JobFile) -> Result<(), Failure> {
-        if file.summary.is_some() {
-            let _ = std::fs::remove_file(self.0.entry_path(&job_file_name(order, "reserve")?));
-        }
-        Ok(self
-            .0
-            .replace(&job_file_name(order, "json")?, json::to_string(file)?.as_bytes(), MODE)
-            .map_err(StateError::Write)?)
+        self.store(order, file, false)
+    }
+
+    fn store(&self, order: OrderId, file: &JobFile, is_new: bool) -> Result<(), Failure> {
+        let (name, mut bytes) = (job_file_name(order, "json")?, json::to_string(file)?.into_bytes());
+        let write = if is_new { PrivateDir::create_new } else { PrivateDir::replace };
+        let written = match write(&self.0, &name, &bytes, MODE) {
+            Err(WriteError::Full { .. }) => {
+                // A smaller spare is one that the daemon may be growing.
+                bytes.resize(bytes.len().max(FILE_MAX), b' ');
+                let slots = pool().split_off(if is_new { POOL_SIZE / 2 } else { 0 });
+                self.0.write_into_pool(&name, &bytes, is_new, &slots)
+            }
+            written => written,
+        };
+        Ok(written.map_err(StateError::Write)?)
     }
 
     /// Drops the output of a job that has ended, and keeps its end.
@@ -151,10 +186,12 @@ impl JobFiles {
         file.map_or(Ok(()), |file| self.write(order, &without_output(file)))
     }
 
-    /// Removes the file of a job that has left `orders.json`.
+    /// Removes the file of a job that has left `orders.json`. If a power cut brings it back, the result is sent again.
     pub fn remove(&self, order: OrderId) -> Result<(), Failure> {
-        // A job that a power cut ended has not removed it.
-        let _ = std::fs::remove_file(self.0.entry_path(&job_file_name(order, "reserve")?));
-        Ok(self.0.remove_if_exists(&job_file_name(order, "json")?).map(drop).map_err(StateError::Write)?)
+        // Agents up to 0.4.0 wrote the second.
+        for suffix in ["partial", "reserve"] {
+            let _ = std::fs::remove_file(self.0.entry_path(&job_file_name(order, suffix)?));
+        }
+        Ok(self.0.remove_into_pool(&job_file_name(order, "json")?, &pool()).map_err(StateError::Write)?)
     }
 }

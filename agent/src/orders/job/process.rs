@@ -21,8 +21,9 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::cgroup::JobCgroup;
 use super::files::{JobFile, JobFiles, JobStart};
+use super::whole_output::OutputRecorder;
 use crate::host::boot;
-use crate::host::command::isolated_command;
+use crate::host::command::{isolated_command, spawn_below_self};
 use crate::host::root::Root;
 use crate::host::write_error::tolerate_write_error;
 use crate::systemd::job::{Job, JobLimits};
@@ -142,7 +143,7 @@ impl JobProcess {
     fn save_output(&mut self, output: JobOutput) {
         if output != self.file.output {
             self.file.output = output;
-            let _ = self.files.write(self.job.order, &self.file).or_else(tolerate_write_error);
+            let _ = self.files.write_partial_output(self.job.order, &self.file.output).or_else(tolerate_write_error);
         }
     }
 
@@ -156,10 +157,27 @@ impl JobProcess {
     /// # Errors
     /// If the program could not be started.
     pub async fn run_until_exit_or_stop(&mut self, program: Command) -> Result<JobSummary, Failure> {
+        self.supervise(program, Command::spawn, None).await
+    }
+
+    /// Like [`Self::run_until_exit_or_stop`], for a script: it cannot starve or outlive this process, and its whole output is stored.
+    ///
+    /// # Errors
+    /// If the script could not be started.
+    pub async fn run_script(&mut self, script: Command) -> Result<JobSummary, Failure> {
+        self.supervise(script, spawn_below_self, Some(OutputRecorder::new(&self.root, self.job.order))).await
+    }
+
+    async fn supervise(
+        &mut self,
+        program: Command,
+        start: Spawner,
+        recorder: Option<OutputRecorder>,
+    ) -> Result<JobSummary, Failure> {
         let mut exited = signal(SignalKind::child())?;
         let (reader, writer) = std::io::pipe()?;
-        let mut capture = self.start_capture(reader)?;
-        let mut child = spawn(program, writer)?;
+        let mut capture = OutputCapture { recorder, ..self.start_capture(reader)? };
+        let mut child = spawn(program, start, writer)?;
         let interrupted = self.wait_for_exit_or_interruption(&mut child, &mut exited, &mut capture).await;
         if interrupted.is_none() {
             let _ = timeout(FLUSH, capture.drain()).await;
@@ -183,7 +201,7 @@ impl JobProcess {
             .stdout(from_relay)
             .stderr(Stdio::null())
             .spawn()?;
-        let mut child = spawn(program, writer)?;
+        let mut child = spawn(program, Command::spawn, writer)?;
         while self.wait_for_exit_or_interruption(&mut child, &mut exited, &mut capture).await.is_some() {}
         Ok(self.collect_summary(child, capture, None, false).await)
     }
@@ -192,6 +210,7 @@ impl JobProcess {
         Ok(OutputCapture {
             pipe: Some(pipe::Receiver::from_owned_fd(reader.into())?),
             buffer: std::mem::take(&mut self.output),
+            recorder: None,
         })
     }
 
@@ -203,6 +222,9 @@ impl JobProcess {
         had_leftovers: bool,
     ) -> JobSummary {
         let _ = timeout(FLUSH, capture.drain()).await;
+        if let Some(Err(error)) = capture.recorder.map(|recorder| recorder.finish(SystemClock.now())) {
+            tracing::warn!("only the start and the end of the output are stored: {error}");
+        }
         self.output = capture.buffer;
         self.file.output = self.output.snapshot();
 
@@ -258,17 +280,20 @@ impl JobProcess {
     }
 }
 
+type Spawner = fn(&mut Command) -> std::io::Result<Child>;
+
 /// Consumes the command, whose copy of the write end would keep the pipe open.
-fn spawn(mut program: Command, output: PipeWriter) -> Result<Child, Failure> {
+fn spawn(mut program: Command, start: Spawner, output: PipeWriter) -> Result<Child, Failure> {
     // A script that runs as another account must be able to open /dev/stderr.
     nix::sys::stat::fchmod(&output, nix::sys::stat::Mode::from_bits_truncate(0o622))?;
-    program.stdout(output.try_clone()?).stderr(output).spawn().or_failed("cannot start it")
+    start(program.stdout(output.try_clone()?).stderr(output)).or_failed("cannot start it")
 }
 
 /// The pipe of a program's standard output and standard error, until it is closed.
 struct OutputCapture {
     pipe: Option<pipe::Receiver>,
     buffer: OutputBuffer,
+    recorder: Option<OutputRecorder>,
 }
 
 impl OutputCapture {
@@ -277,7 +302,11 @@ impl OutputCapture {
         let mut chunk = vec![0; 64 * 1024];
         while let Some(pipe) = &mut self.pipe {
             match pipe.read(&mut chunk).await {
-                Ok(length @ 1..) => self.buffer.push(chunk.split_at(length).0),
+                Ok(length @ 1..) => {
+                    let bytes = chunk.split_at(length).0;
+                    self.buffer.push(bytes);
+                    self.recorder.iter_mut().for_each(|recorder| recorder.push(bytes));
+                }
                 Ok(0) | Err(_) => self.pipe = None,
             }
         }

@@ -24,7 +24,7 @@ use serde::Serialize;
 use super::scripts::{self, ScriptError};
 use crate::client::OwnerIdentity;
 use crate::orders::confirmed::Confirmations;
-use crate::orders::follow::{JobFollower, WaitMode};
+use crate::orders::follow::{JobFollower, OutputForm, WaitMode};
 use crate::orders::job_targets::{JobOptions, JobTargets};
 use crate::orders::order;
 use crate::orders::rollout;
@@ -42,6 +42,7 @@ problems! {
         User(why: BadAccountName) = "", USAGE, ["invalid --user: expected {why}"];
         Incomplete = "", USAGE, ["exec needs nodes and one script"],
             ["Name the nodes, as in web-1,web-2, or use --label or --all. Then give a file, -c 'COMMAND' in quotes, or --script NAME."];
+        RawNeedsOne = "", USAGE, ["--raw writes the output of a single node"], ["name one node, or use --whole"];
         NoScriptFile(file: String) = "not_found", NOT_FOUND, ["there is no script file \"{}\" on this computer", escape(file)],
             ["to run a command on the nodes, give it with -c"];
         NotAScript(code: VerificationCode, kind: OrderKind) = "not_a_script", FAILED,
@@ -90,6 +91,7 @@ Exit codes:
 #[command(
     override_usage = "luciactl exec [OPTIONS] <NODES|--node NODE|--label KEY=VALUE|--all> <FILE|-c COMMAND|--script NAME>",
     mut_arg("all", |all| all.conflicts_with("node")),
+    mut_arg("raw", |raw| raw.conflicts_with_all(["all", "label", "no_wait"])),
     mut_arg("nodes", |nodes| nodes.value_name("NODES FILE").help(
         "The nodes, separated by commas. Then the script's file, or - for standard input, of at most 16 KiB"
     ))
@@ -111,6 +113,8 @@ pub(crate) struct ExecArgs {
     /// The memory that the script may use, such as 256M or 4G [default: 1G].
     #[arg(long, value_name = "SIZE", value_parser = parse_memory_mib)]
     memory: Option<u32>,
+    #[command(flatten)]
+    form: OutputForm,
 }
 
 fn parse_memory_mib(text: &str) -> Result<u32, &'static str> {
@@ -128,6 +132,9 @@ impl ExecArgs {
         if self.source.script.is_none() && self.source.command.is_none() {
             self.options.script_file = Some(choice.nodes.pop().ok_or(JobOrderError::Incomplete)?.into());
         }
+        if self.form.raw && choice.node_names().len() > 1 {
+            return Err(JobOrderError::RawNeedsOne);
+        }
         // A further word is more likely a second script, or part of an unquoted command, than another node.
         if choice.is_empty() || choice.has_surplus() { Err(JobOrderError::Incomplete) } else { Ok(self) }
     }
@@ -137,7 +144,7 @@ pub(super) async fn exec_script(invocation: &Invocation, args: ExecArgs) -> Resu
     let args = args.take_script_file_from_positionals()?;
     let session = &Session::open(invocation).await?;
     let draft = submit_script(session, &args).await.map_err(Failure::mark_not_run)?;
-    watch_job(session, &draft, args.options.no_wait).await
+    watch_job_in_form(session, &draft, args.options.no_wait, args.form).await
 }
 
 async fn submit_script(session: &Session, args: &ExecArgs) -> Result<Draft, Failure> {
@@ -231,6 +238,10 @@ struct OrderReceipt {
 }
 
 pub(super) async fn watch_job(session: &Session, draft: &Draft, no_wait: bool) -> Result<(), Failure> {
+    watch_job_in_form(session, draft, no_wait, OutputForm::default()).await
+}
+
+async fn watch_job_in_form(session: &Session, draft: &Draft, no_wait: bool, form: OutputForm) -> Result<(), Failure> {
     let order = OrderId::from_head_json(&draft.head_json);
     let code = order.verification_code();
     if no_wait {
@@ -242,7 +253,7 @@ pub(super) async fn watch_job(session: &Session, draft: &Draft, no_wait: bool) -
     }
     let stop = is_kind(OrderKind::Exec).then(|| format!(" To stop the script: luciactl orders stop {code}"));
     print_note(&format!("Ctrl-C only stops watching.{}\n", stop.unwrap_or_default()));
-    JobFollower::new(session, code, WaitMode::Reachable).follow_and_report(&[]).await
+    JobFollower::new(session, code, WaitMode::Reachable).with_output_form(form).follow_and_report(&[]).await
 }
 
 /// Watches separate orders one after the other, and returns the first failure.
@@ -274,9 +285,8 @@ pub(crate) struct ResultArgs {
     code: IdPrefix,
     #[command(flatten)]
     nodes: NodeChoice,
-    /// Write only the output of one node, without escaping control characters. Meant for files and pipes.
-    #[arg(long)]
-    raw: bool,
+    #[command(flatten)]
+    form: OutputForm,
     /// Wait until the job has ended everywhere, also on nodes that are offline now.
     #[arg(long)]
     wait: bool,
@@ -290,7 +300,7 @@ pub(super) async fn show_job_result(session: &Session, args: ResultArgs) -> Resu
         selectors => labeled_nodes(&session.client, selectors).await?,
     };
     JobFollower::new(session, code, wait)
-        .with_raw_output(args.raw)
+        .with_output_form(args.form)
         .labeled(labeled)
         .follow_and_report(&args.nodes.node_names())
         .await

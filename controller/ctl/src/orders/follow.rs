@@ -12,9 +12,10 @@ use lucia_people::text::table::{Tone, colorize};
 use lucia_people::text::update_text::install_result_sections;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
-use lucia_proto::base::limits::ORDER_NODES_MAX;
+use lucia_proto::base::limits::{ORDER_NODES_MAX, OUTPUT_CHUNK_MAX, WHOLE_OUTPUT_MAX};
 use lucia_proto::base::text::{escape, pluralize};
-use lucia_proto::node::output::{JobOutput, OutputBuffer};
+use lucia_proto::node::output::{JobOutput, OutputBuffer, escape_output};
+use lucia_proto::node::queries::{ExecStatus, QueryKind};
 use lucia_proto::node::results::JobResult;
 use lucia_proto::node::updates::UpdatesResult;
 use lucia_proto::orders::{OrderId, OrderKind};
@@ -66,6 +67,17 @@ problems! {
             ["have the script write to a file, or print less"];
         NoOutput(why: String) = "output_unavailable", NOT_DONE, ["cannot get the output: {why}"];
     }
+}
+
+/// How a job's output is printed.
+#[derive(Clone, Copy, Debug, Default, clap::Args)]
+pub(crate) struct OutputForm {
+    /// Write only the whole output of one node, without escaping control characters. Meant for files and pipes.
+    #[arg(long)]
+    pub(crate) raw: bool,
+    /// Fetch a script's whole output from each node, up to 16 MiB. Without it, you get the first and last 16 KiB.
+    #[arg(long)]
+    whole: bool,
 }
 
 /// Which nodes to wait for.
@@ -130,7 +142,7 @@ pub(crate) struct JobFollower<'a> {
     session: &'a Session,
     code: VerificationCode,
     wait: WaitMode,
-    raw: bool,
+    form: OutputForm,
     /// The nodes that a label chose; empty without a label.
     labeled: BTreeSet<NodeId>,
     /// The last progress line about each node.
@@ -153,7 +165,7 @@ impl<'a> JobFollower<'a> {
             session,
             code,
             wait,
-            raw: false,
+            form: OutputForm { raw: false, whole: false },
             labeled: BTreeSet::new(),
             announced: BTreeMap::new(),
             reports: BTreeMap::new(),
@@ -166,8 +178,8 @@ impl<'a> JobFollower<'a> {
         }
     }
 
-    pub(crate) fn with_raw_output(self, raw: bool) -> Self {
-        Self { raw, ..self }
+    pub(crate) fn with_output_form(self, form: OutputForm) -> Self {
+        Self { form, ..self }
     }
 
     pub(crate) fn labeled(self, labeled: BTreeSet<NodeId>) -> Self {
@@ -353,7 +365,7 @@ impl<'a> JobFollower<'a> {
                 Err(FollowError::NotNamed(self.code.clone(), "any node with that label".to_owned()).into())
             }
             0 => Err(FollowError::NoNodes(self.code.clone()).into()),
-            2.. if self.raw => Err(FollowError::RawNeedsOne.into()),
+            2.. if self.form.raw => Err(FollowError::RawNeedsOne.into()),
             _ => Ok(view),
         }
     }
@@ -427,20 +439,57 @@ impl<'a> JobFollower<'a> {
         output.snapshot()
     }
 
+    /// Fetches from the node the output of which a result has the start and the end, or says why that is not possible.
+    async fn fetch_whole_output(&self, order: OrderId, node: &NodeId, cut: &JobOutput) -> Result<Vec<u8>, String> {
+        if cut.total_bytes() > WHOLE_OUTPUT_MAX as u64 {
+            return Err("it is over 16 MiB".to_owned());
+        }
+        let mut whole = Vec::new();
+        while (whole.len() as u64) < cut.total_bytes() {
+            let ask = ExecStatus { order, offset: whole.len().try_into().ok() };
+            let chunk =
+                self.session.client.query_node(node, QueryKind::ExecStatus, &ask, |view| view.exec_status?.chunk);
+            let chunk = chunk.await.map_err(|error| error.to_string())?;
+            whole.extend_from_slice(&chunk);
+            if chunk.len() < OUTPUT_CHUNK_MAX {
+                break;
+            }
+        }
+        if cut.is_cut_from(&whole) { Ok(whole) } else { Err("the node's copy does not match its result".to_owned()) }
+    }
+
     async fn report_node_result(&mut self, view: &ProgressView, node: &NodeProgress) -> Result<(), Failure> {
         let (out, status, verdict, output) =
             (self.session.out, node.stage.label(), node.stage.verdict(), self.fetch_job_output(view, node).await?);
+        let (mut bytes, mut omitted_bytes) =
+            output.as_ref().map(|(output, _)| (output.unescaped_bytes(), output.omitted_bytes)).unwrap_or_default();
+        let mut advice = String::new();
+        if let Ok((cut, _)) = &output
+            && omitted_bytes > 0
+            && node.has_result
+            && view.kind == OrderKind::Exec
+        {
+            if self.form.raw || self.form.whole {
+                match self.fetch_whole_output(self.order_for(view, &node.node_id), &node.node_id, cut).await {
+                    Ok(whole) => (bytes, omitted_bytes) = (whole, 0),
+                    Err(why) => print_note(&format!("{}: cannot fetch the whole output: {why}", node.display_name())),
+                }
+            } else if cut.total_bytes() <= WHOLE_OUTPUT_MAX as u64 {
+                advice = format!(" To fetch them: luciactl orders result {} --whole", self.code);
+            }
+        }
         let report = JobNodeReport {
             progress: node.clone(),
             status,
-            output: output.as_ref().map(|(output, _)| output.escaped_text()).unwrap_or_default(),
-            omitted_bytes: output.as_ref().map_or(0, |(output, _)| output.omitted_bytes),
+            output: escape_output(&bytes),
+            omitted_bytes,
             updates: output.as_ref().ok().and_then(|(_, updates)| updates.clone()),
             wave: self.wave_containing(node).map(|wave| wave.number),
             output_error: output.as_ref().err().cloned(),
         };
-        if self.raw {
-            write_stdout(&output.map_err(FollowError::NoOutput)?.0.unescaped_bytes())?;
+        if self.form.raw {
+            output.map_err(FollowError::NoOutput)?;
+            write_stdout(&bytes)?;
             if report.omitted_bytes > 0 {
                 return Err(FollowError::OutputCut(report.omitted_bytes).into());
             }
@@ -468,7 +517,7 @@ impl<'a> JobFollower<'a> {
         }
         if report.omitted_bytes > 0 && (out.json || report.updates.is_none() || verdict != JobVerdict::Succeeded) {
             print_note(&format!(
-                "{}: {} of the output were left out.",
+                "{}: {} of the output were left out.{advice}",
                 node.display_name(),
                 pluralize(report.omitted_bytes, "byte")
             ));
@@ -492,7 +541,7 @@ impl<'a> JobFollower<'a> {
     fn summarize_and_check_success(self, view: &ProgressView, retry_hint: String) -> Result<(), Failure> {
         let skipped = view.nodes.iter().find(|node| node.stage == NodeStage::Skipped);
         let stopped = skipped.and_then(|node| self.wave_containing(node)?.why.as_deref()).map(escape);
-        if !self.raw {
+        if !self.form.raw {
             let nodes: Vec<_> = view.nodes.iter().filter_map(|node| self.reports.get(&node.node_id)).collect();
             let tally = if nodes.len() > 1 {
                 format!("\n{} nodes: {}\n", nodes.len(), view.describe_state_counts())

@@ -13,7 +13,7 @@ use lucia_proto::base::json;
 use lucia_proto::base::limits::{JSON_DEPTH_MAX, RESULTS_CALL_MAX};
 use lucia_proto::base::text::escape;
 use lucia_proto::node::logs::{LOG_SEARCH, LogPage, Logs};
-use lucia_proto::node::queries::{Query, QueryAnswer, QueryBody, QueryKind, QueryRefusal};
+use lucia_proto::node::queries::{ExecStatus, Query, QueryAnswer, QueryBody, QueryKind, QueryRefusal, WHOLE_OUTPUT};
 use lucia_proto::node::requests::REQUESTS;
 use serde::de::DeserializeOwned;
 
@@ -97,6 +97,14 @@ impl Jobs {
         {
             let message = "Nothing was searched: the node's agent is too old for that. Update it with luciactl agents \
                            update, or search its last lines yourself: luciactl logs NODE -n 5000 | grep -i TEXT";
+            return Err(Refusal::new(Code::AskFailed, message));
+        }
+        if matches!(parsed, QueryBody::ExecStatus(ExecStatus { offset: Some(_), .. }))
+            && self.fleet.delivery_wait_reason(node, false, |features| features.has(WHOLE_OUTPUT))
+                == Some(WaitReason::OldAgent)
+        {
+            let message =
+                "The node's agent is too old to store a script's whole output. Update it with luciactl agents update";
             return Err(Refusal::new(Code::AskFailed, message));
         }
         let word = kind.as_str().parse().map_err(|_| query_refusal(kind, QueryRefusal::Unknown))?;

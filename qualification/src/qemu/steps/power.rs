@@ -15,7 +15,7 @@ use crate::quickstart::SAMPLE_RELEASES;
 const RESETS: usize = 20;
 /// A crash may leave a pending file, which is hidden, and a job's reserve of disk space. Neither is ever read.
 const FIND_EMPTY_FILES: &str =
-    "find /etc/lucia /usr/lib/lucia /var/lib/lucia -type f -empty ! -path '*/.*' ! -name '*.reserve'";
+    "find /etc/lucia /usr/lib/lucia /var/lib/lucia -type f -empty ! -path '*/.*' ! -name '*.partial'";
 
 #[derive(Clone, Copy, Debug)]
 enum Activity {

@@ -132,10 +132,13 @@ fn state_disk_is_full_or_read_only(fleet: &Quickstart, server: &Node) {
     );
     assert_ends(fleet, &exec(fleet, "", "true"), "done 0", "");
     sh(server, &format!("! cat /dev/zero >{state}/filler"));
-    let code = exec(fleet, "", "true");
     assert_finds(fleet, "/var/lib/lucia is full");
-    sh(server, &format!("rm {state}/filler"));
-    assert_ends(fleet, &code, "done 0", "");
+    // Each takes whatever room has become free, and prints more than can be stored.
+    for _ in 0..5 {
+        let script = format!("cat /dev/zero >>{state}/filler; seq 100000");
+        assert_ends(fleet, &exec(fleet, "", &script), "done 0", "\n100000\n");
+    }
+    assert_ends(fleet, &exec(fleet, "", &format!("rm -v {state}/filler")), "done 0", "removed");
     eventually(&fleet.site, "! luciactl why web-1 | grep 'is full'");
 
     // A remount would be refused while the agent has a file open for writing. A new mount propagates to its

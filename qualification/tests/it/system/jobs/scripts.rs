@@ -58,6 +58,10 @@ pub(super) fn every_script_ends_once_within_its_limits(fleet: &mut Quickstart) {
             assert!(summary["cpuMillis"].is_u64() && summary["peakMemoryBytes"].is_u64(), "{summary}");
         }
     }
+    let code = exec(fleet, "", "seq 100000");
+    assert_ends(fleet, &code, "done 0", " bytes left out]");
+    let whole = luciactl(fleet, "orders result --whole", &[&code]).unwrap()["nodes"][0].take();
+    assert!(whole["output"] == sh(server, "seq 100000") && whole["omittedBytes"] == 0);
     eventually(server, "! pgrep -x 'sleep|bash|yes' && ! ls /run/lucia-exec* && ! systemctl -a | grep lucia-exec-");
     assert_eq!(sh(server, "systemctl show --value -p NRestarts lucia-node-agent"), "0\n");
 }
@@ -65,7 +69,7 @@ pub(super) fn every_script_ends_once_within_its_limits(fleet: &mut Quickstart) {
 /// A script that has printed a line and waits for `/run/go`.
 fn start_waiting_script(fleet: &Quickstart) -> String {
     let code = exec(fleet, "", "echo begun; until rm /run/go 2>/dev/null; do sleep 0.1; done; echo finished");
-    let file = format!("/var/lib/lucia/agent/jobs/{}*.json", code.replace('-', ""));
+    let file = format!("/var/lib/lucia/agent/jobs/{}*.partial", code.replace('-', ""));
     eventually(&fleet.servers["web-1"], &format!("grep $(echo begun | base64) {file}"));
     code
 }

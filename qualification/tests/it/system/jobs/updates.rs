@@ -208,7 +208,9 @@ fn obstacles(fleet: &Quickstart, server: &Node) {
         let code = install(fleet, "");
         eventually(
             server,
-            &format!("grep -l {code} /var/lib/lucia/agent/jobs/*.json | xargs grep $(printf Waitin | base64)"),
+            &format!(
+                "grep -l {code} /var/lib/lucia/agent/jobs/*.json | sed s/json$/partial/ | xargs grep $(printf Waitin | base64)"
+            ),
         );
         code
     };
