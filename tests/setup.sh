@@ -42,6 +42,8 @@ rsync rsync tests
 npm npm tests
 /usr/lib/python3/dist-packages/cryptography python3-cryptography tests
 /usr/sbin/haproxy haproxy tests
+dpipe vdeplug tests
+wirefilter vde-wirefilter tests
 patroni patroni soak
 etcd etcd-server soak
 /usr/lib/python3/dist-packages/etcd python3-etcd soak

@@ -7,6 +7,7 @@ use std::net::Ipv4Addr;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::time::Duration;
 
 use nix::sched::{CloneFlags, unshare};
 use serde::{Deserialize, Serialize};
@@ -123,6 +124,36 @@ impl Network {
         };
         ip(&["link", "show", &tap]).or_else(|_| ip(&["tuntap", "add", &tap, "mode", "tap"]))?;
         ip(&["link", "set", &tap, "master", BRIDGE, "up"]).map(|()| tap)
+    }
+
+    /// Makes a round trip between any two nodes take this long. Returns the relays, without which nothing passes any more.
+    pub fn delay_every_link(&self, round_trip: Duration) -> io::Result<Vec<Child>> {
+        let ports = self.command(&Program::Ip).args(["-brief", "link", "show", "master", BRIDGE]).output()?.stdout;
+        // A round trip passes two ports twice.
+        let millis = (round_trip.as_secs_f64() * 1000.0 / 4.0).to_string();
+        let delay = |(number, port): (usize, &str)| {
+            let [near, far, bridge] = ["near", "far", "slow"].map(|name| format!("{name}{number}"));
+            for line in [
+                format!("tuntap add {near} mode tap"),
+                format!("tuntap add {far} mode tap"),
+                format!("link add {bridge} up type bridge"),
+                format!("link set {port} master {bridge}"),
+                format!("link set {near} master {bridge} up"),
+                format!("link set {far} master {BRIDGE} up"),
+            ] {
+                let mut command = self.command(&Program::Ip);
+                command.args(line.split(' '));
+                run(command)?;
+            }
+            let pipeline = format!("vde_plug tap://{near} = wirefilter -d {millis} = vde_plug tap://{far}");
+            self.command_ending_with_caller(&Program::Dpipe).args(pipeline.split(' ')).stderr(Stdio::null()).spawn()
+        };
+        String::from_utf8_lossy(&ports)
+            .lines()
+            .filter_map(|line| line.split(['@', ' ']).next())
+            .enumerate()
+            .map(delay)
+            .collect()
     }
 }
 

@@ -40,6 +40,8 @@ pub enum Program {
     AptHelper,
     /// `grep`, which searches a disk image.
     Grep,
+    /// `dpipe` of vdeplug, which joins two taps through a delay. Not every kernel has netem.
+    Dpipe,
     /// `timeout` of coreutils.
     Timeout,
     /// A binary of this workspace, by its path.
@@ -67,6 +69,7 @@ impl Program {
             Self::Ssh => Path::new("ssh"),
             Self::AptHelper => Path::new("/usr/lib/apt/apt-helper"),
             Self::Grep => Path::new("grep"),
+            Self::Dpipe => Path::new("dpipe"),
             Self::Timeout => Path::new("timeout"),
             Self::Built(path) => path,
         }

@@ -1,4 +1,4 @@
-//! CPU time, and V: the CPU time of one raw P-256 verify.
+//! CPU time and memory of processes, and which CPU they run on.
 
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -9,19 +9,6 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::kill;
 use nix::time::{ClockId, clock_gettime};
 use nix::unistd::Pid;
-use ring::rand::SystemRandom;
-use ring::signature::{
-    ECDSA_P256_SHA256_FIXED, ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _, UnparsedPublicKey,
-};
-
-use crate::size::Size;
-
-/// Verifies in one measurement of V: about 20 ms.
-const VERIFIES: u32 = 200;
-/// A sample is dropped if its two V differ by more than this.
-const MAX_V_DRIFT: f64 = 0.12;
-/// Samples whose median is the figure.
-const SAMPLES: u32 = 15;
 
 /// The CPUs that this process was started with. "CPU 0" and "CPU 1" are the first two of them.
 static ALLOWED_CPUS: LazyLock<Vec<usize>> = LazyLock::new(|| {
@@ -75,62 +62,4 @@ pub(crate) fn resident_bytes(pid: i32) -> Result<u64, Failure> {
     let text = std::fs::read_to_string(format!("/proc/{pid}/statm"))?;
     let pages: u64 = text.split(' ').nth(1).ok_or("statm has no second field")?.parse()?;
     Ok(pages * 4096)
-}
-
-/// A key and a signature to measure V with.
-pub(crate) struct Meter {
-    public: Vec<u8>,
-    signature: Vec<u8>,
-    size: Size,
-}
-
-/// The result of a run of samples.
-pub(crate) struct Cost {
-    /// Median cost in V.
-    pub(crate) v: f64,
-    /// Samples dropped because the machine changed its speed.
-    pub(crate) dropped: usize,
-}
-
-impl Meter {
-    pub(crate) fn new(size: Size) -> Result<Self, Failure> {
-        let random = SystemRandom::new();
-        let document = EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &random).map_err(|_| "no key")?;
-        let key = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, document.as_ref(), &random)
-            .map_err(|err| err.to_string())?;
-        let signature = key.sign(&random, &[7; 900]).map_err(|_| "no signature")?;
-        Ok(Self { public: key.public_key().as_ref().to_vec(), signature: signature.as_ref().to_vec(), size })
-    }
-
-    /// One V, in seconds of this thread's CPU time.
-    pub(crate) fn verify_seconds(&self) -> Result<f64, Failure> {
-        let key = UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, &self.public);
-        let before = thread_time()?;
-        for _ in 0..VERIFIES {
-            key.verify(&[7; 900], &self.signature).map_err(|_| "the meter's own signature failed")?;
-        }
-        Ok((thread_time()? - before).as_secs_f64() / f64::from(VERIFIES))
-    }
-
-    /// Returns the median cost of one unit in V. `sample` runs some units and returns their count and CPU time.
-    pub(crate) fn cost(&self, mut sample: impl FnMut() -> Result<(u32, Duration), Failure>) -> Result<Cost, Failure> {
-        let (mut costs, mut dropped) = (Vec::new(), 0);
-        // The first sample only warms the caches.
-        sample()?;
-        let samples = usize::try_from(self.size.count(SAMPLES))?;
-        while costs.len() < samples && dropped < 20 * samples {
-            let before = self.verify_seconds()?;
-            let (units, spent) = sample()?;
-            let after = self.verify_seconds()?;
-            // Beside other tests, no two V agree.
-            if self.size != Size::Tiny && (before - after).abs() / before.min(after) > MAX_V_DRIFT {
-                dropped += 1;
-                continue;
-            }
-            costs.push(spent.as_secs_f64() / f64::from(units) / ((before + after) / 2.0));
-        }
-        costs.sort_by(f64::total_cmp);
-        let v = costs.get(costs.len() / 2).copied().ok_or("every sample was dropped: the machine is too uneven")?;
-        Ok(Cost { v, dropped })
-    }
 }

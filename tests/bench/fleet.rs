@@ -54,10 +54,6 @@ pub(crate) struct Driver {
     /// `None` only during drop.
     jobs: Option<mpsc::Sender<Job>>,
     thread: Option<JoinHandle<()>>,
-    /// The controller's process id.
-    pub(crate) controller: i32,
-    /// The controller's resident bytes before it had any nodes.
-    pub(crate) resident_empty: u64,
 }
 
 impl Driver {
@@ -85,7 +81,7 @@ impl Driver {
             // The receiver waits for this one message.
             match up {
                 Ok((runtime, mut fleet)) => {
-                    let _ = ready.send(Ok((fleet.controller.pid(), fleet.resident_empty)));
+                    let _ = ready.send(Ok(()));
                     for job in inbox {
                         job(&runtime, &mut fleet);
                     }
@@ -93,8 +89,8 @@ impl Driver {
                 Err(err) => drop(ready.send(Err(err))),
             }
         });
-        let (controller, resident_empty) = is_ready.recv()??;
-        Ok(Self { jobs: Some(jobs), thread: Some(thread), controller, resident_empty })
+        is_ready.recv()??;
+        Ok(Self { jobs: Some(jobs), thread: Some(thread) })
     }
 
     /// Runs `work` on the driver and waits for its result.

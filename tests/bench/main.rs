@@ -1,9 +1,5 @@
 //! `make bench`: the project's performance figures, each with its goal.
 //!
-//! These machines change their speed every few tens of seconds, so costs are in **V**: the CPU time of one raw P-256
-//! verify of the same library, measured right before and after each sample on the same CPU. A sample whose two V
-//! differ by over 12 % is dropped and counted. CPU time is the process's own, never the wall clock's.
-//!
 //! `make bench` builds the programs in release mode first. `--quick` (`QUICK=1`) runs at [`Size::Quick`];
 //! `--programs DIR` takes the programs from elsewhere, for a build with symbols; `--only A,B` (`ONLY=A,B`) measures
 //! some of [`GROUPS`].
@@ -44,7 +40,8 @@ fn run() -> Result<(), Failure> {
     let target = lucia_qualification::workspace().join("target");
     let bin = option("--programs").map_or_else(|| target.join("programs"), PathBuf::from).canonicalize()?;
     let names = GROUPS.map(|group| group.name);
-    let only = option("--only").map_or_else(|| names.to_vec(), |only| only.split(',').collect());
+    let defaults = || Vec::from_iter(GROUPS.iter().filter(|group| group.is_default).map(|group| group.name));
+    let only = option("--only").map_or_else(defaults, |only| only.split(',').collect());
     if let Some(unknown) = only.iter().find(|name| !names.contains(name)) {
         return Err(format!("unknown group {unknown}; choose from {}", names.join(",")).into());
     }

@@ -67,7 +67,7 @@ impl Signer {
     pub(crate) async fn exec(&self, nodes: Vec<NodeId>) -> Result<Instant, Failure> {
         let exec = Exec {
             interpreter: Interpreter::Sh,
-            script: Script::new(b"uptime")?,
+            script: Script::new(b"uptime")?.into(),
             timeout_seconds: 60,
             memory_mib: None,
             account: None,

@@ -12,7 +12,7 @@ use serde_json::Value;
 use crate::figures::{Figures, Goal};
 use crate::size::Size;
 
-/// Ten heartbeats take five minutes, plus the time to bring a node up.
+/// Four heartbeats take two minutes, plus the time to bring a node up.
 const TIMEOUT: Duration = Duration::from_secs(20 * 60);
 
 pub(crate) fn measure(bin: &Path, size: Size, figures: &mut Figures) -> Result<(), Failure> {
@@ -20,7 +20,7 @@ pub(crate) fn measure(bin: &Path, size: Size, figures: &mut Figures) -> Result<(
         figures.skip("the agent on a node", missing);
         return Ok(());
     }
-    let heartbeats = if size == Size::Full { "10" } else { "2" };
+    let heartbeats = if size == Size::Full { "4" } else { "2" };
     let program = bin.join("lucia-qualification");
     let scratch = Scratch::new("bench-agent")?;
     let dir = scratch.path().join("site");

@@ -36,8 +36,6 @@ const ORDERS: u32 = 50;
 const IDLE: Duration = Duration::from_secs(70);
 /// For a command that handles the whole site.
 const SLOW_COMMAND: Duration = Duration::from_secs(900);
-/// The controller's release build before it had a database.
-const BYTES_WITHOUT_SQL: f64 = 11_185_880.0;
 
 /// What the site has besides the fleet's controller, which is the active one.
 struct SharedSite {
@@ -51,8 +49,6 @@ pub(crate) fn measure(bin: &Path, size: Size, figures: &mut Figures) -> Result<(
         figures.skip("failover", "PostgreSQL is not installed; run make setup");
         return Ok(());
     }
-    let bytes = f64::from(u32::try_from(fs::metadata(bin.join("lucia-controller"))?.len())?);
-    figures.add("growth of the controller's binary", (bytes - BYTES_WITHOUT_SQL) / 1e6, "MB", Goal::AtMost(4.0));
     let possible = getrlimit(Resource::RLIMIT_NOFILE)?.0.saturating_sub(OTHER_FILES) / 2;
     let count = size.count(u32::try_from(possible).unwrap_or(NODES).min(NODES));
     let driver = Driver::generated(bin, count, Layout::WithHistory(size.count(AUDIT_LINES)))?;

@@ -4,7 +4,6 @@ mod agent;
 mod backup;
 mod connector;
 mod contact;
-mod controller;
 mod ctl;
 mod downloads;
 mod failover;
@@ -22,7 +21,6 @@ mod strangers;
 mod tokens;
 mod updates;
 mod waiting;
-mod worker;
 
 use std::path::Path;
 
@@ -37,33 +35,33 @@ use crate::size::Size;
 
 pub(crate) struct Group {
     pub(crate) name: &'static str,
+    /// If not, it runs only when `ONLY` names it.
+    pub(crate) is_default: bool,
     measure: fn(bin: &Path, Size, &mut Figures) -> Result<(), Failure>,
 }
 
-pub(crate) const GROUPS: [Group; 23] = [
-    Group { name: "worker", measure: worker::measure },
-    Group { name: "controller", measure: controller::measure },
-    Group { name: "ctl", measure: ctl::measure },
-    Group { name: "page", measure: page::measure },
-    Group { name: "updates", measure: updates::measure },
-    Group { name: "scale", measure: scale::measure },
-    Group { name: "register", measure: register::measure },
-    Group { name: "flood", measure: flood::measure },
-    Group { name: "strangers", measure: strangers::measure },
-    Group { name: "waiting", measure: waiting::measure },
-    Group { name: "fanout", measure: fanout::measure },
-    Group { name: "downloads", measure: downloads::measure },
-    Group { name: "connector", measure: connector::measure },
-    Group { name: "started", measure: started::measure },
-    Group { name: "ssh", measure: ssh::measure },
-    Group { name: "agent", measure: agent::measure },
-    Group { name: "rollback", measure: rollback::measure },
-    Group { name: "stacks", measure: stacks::measure },
-    Group { name: "tokens", measure: tokens::measure },
-    Group { name: "contact", measure: contact::measure },
-    Group { name: "provisioning", measure: provisioning::measure },
-    Group { name: "failover", measure: failover::measure },
-    Group { name: "backup", measure: backup::measure },
+pub(crate) const GROUPS: [Group; 21] = [
+    Group { name: "ssh", is_default: true, measure: ssh::measure },
+    Group { name: "fanout", is_default: true, measure: fanout::measure },
+    Group { name: "ctl", is_default: true, measure: ctl::measure },
+    Group { name: "page", is_default: true, measure: page::measure },
+    Group { name: "updates", is_default: true, measure: updates::measure },
+    Group { name: "scale", is_default: true, measure: scale::measure },
+    Group { name: "register", is_default: true, measure: register::measure },
+    Group { name: "agent", is_default: true, measure: agent::measure },
+    Group { name: "stacks", is_default: true, measure: stacks::measure },
+    Group { name: "tokens", is_default: true, measure: tokens::measure },
+    Group { name: "backup", is_default: true, measure: backup::measure },
+    Group { name: "failover", is_default: false, measure: failover::measure },
+    Group { name: "rollback", is_default: false, measure: rollback::measure },
+    Group { name: "started", is_default: false, measure: started::measure },
+    Group { name: "waiting", is_default: false, measure: waiting::measure },
+    Group { name: "downloads", is_default: false, measure: downloads::measure },
+    Group { name: "flood", is_default: false, measure: flood::measure },
+    Group { name: "strangers", is_default: false, measure: strangers::measure },
+    Group { name: "connector", is_default: false, measure: connector::measure },
+    Group { name: "contact", is_default: false, measure: contact::measure },
+    Group { name: "provisioning", is_default: false, measure: provisioning::measure },
 ];
 
 impl Group {

@@ -15,6 +15,8 @@ use crate::figures::{Figures, Goal};
 use crate::size::Size;
 
 const SERVERS: u32 = 20;
+const ROUND_TRIP: Duration = Duration::from_millis(50);
+const SSH: &str = "ssh root@web-1 uptime";
 const PSSH: &str = "parallel-ssh -i -l root -h hosts";
 const PLAYBOOK: &str =
     r#"[{"hosts": "all", "serial": 1, "gather_facts": false, "remote_user": "root", "tasks": [{"raw": "uptime"}]}]"#;
@@ -26,35 +28,40 @@ pub(crate) fn measure(bin: &Path, size: Size, figures: &mut Figures) -> Result<(
         return Ok(());
     }
     let servers = u8::try_from(size.count(SERVERS))?;
-    let Some(ContainerFleet { fleet, .. }) = &ContainerFleet::start_with_servers(bin, figures, "ssh", servers)? else {
+    let Some(ContainerFleet { fleet, lab, .. }) = &ContainerFleet::start_with_servers(bin, figures, "ssh", servers)?
+    else {
         return Ok(());
     };
     set_up_ssh(fleet)?;
     // This unlocks the key, and waits until every node accepts orders.
     fleet.sign("luciactl exec --all -c true")?.finish()?;
     let reusing = format!("{PSSH} -O ControlMaster=auto -O ControlPath=run/%C -O ControlPersist=60 uptime");
-    for (nodes, choice, tool, command, runs, goal) in [
-        (1, "web-1", "ssh", "ssh root@web-1 uptime", 50, 0.33),
-        (servers, "--all", "parallel-ssh", &format!("{PSSH} uptime"), 15, 0.3),
-        (servers, "--all", "parallel-ssh with open connections", &reusing, 15, 2.0),
-        // `raw` is Ansible's quickest way, and needs no Python on the node.
-        (
-            servers,
-            "--all --then 1",
-            "Ansible with `serial: 1`",
-            "LC_ALL=C.UTF-8 ansible-playbook -v -i hosts serial.json",
-            3,
-            0.5,
-        ),
-    ] {
+    // `raw` is Ansible's quickest way, and needs no Python on the node.
+    let playbook = "LC_ALL=C.UTF-8 ansible-playbook -v -i hosts serial.json";
+    let mut compare = |(nodes, choice, condition): (u8, &str, &str), tool: &str, command: &str, runs, goal| {
         let ours =
             time_uptime(fleet, &format!("luciactl --json exec {choice} --yes -c uptime"), nodes, size.count(runs))?;
         let theirs = time_uptime(fleet, command, nodes, size.count(runs))?;
-        let name = format!("`uptime` on {nodes} of {servers} nodes, as a share of the time of {tool}");
+        let name = format!("`uptime` on {nodes} of {servers} nodes{condition}, as a share of the time of {tool}");
         figures.add(&name, ours.div_duration_f64(theirs), "", Goal::AtMost(goal));
         figures.note(&format!("means: luciactl {ours:.0?}, {tool} {theirs:.0?}"));
+        Ok::<(), Failure>(())
+    };
+    compare((1, "web-1", ""), "ssh", SSH, 50, 0.33)?;
+    compare((servers, "--all", ""), "parallel-ssh", &format!("{PSSH} uptime"), 15, 0.3)?;
+    compare((servers, "--all", ""), "parallel-ssh with open connections", &reusing, 15, 2.0)?;
+    compare((servers, "--all --then 1", ", one at a time"), "Ansible with `serial: 1`", playbook, 3, 0.5)?;
+
+    let relays = lab.network().delay_every_link(ROUND_TRIP)?;
+    let delayed = fleet
+        .laptop
+        .shell("ping -q -w 20 -c 3 web-1")
+        .map_err(Failure::from)
+        .and_then(|_| compare((1, "web-1", " with round trips of 50 ms"), "ssh", SSH, 15, 0.5));
+    for mut relay in relays {
+        relay.kill().and_then(|()| relay.wait())?;
     }
-    Ok(())
+    delayed
 }
 
 fn as_alice(fleet: &Quickstart, line: &str) -> Result<String, Failure> {

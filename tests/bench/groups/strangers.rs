@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use lucia_tests::cgroup::MemoryCgroup;
 use lucia_tests::generated_fleet;
-use lucia_tests::load::{PartialRequest, flood_with_strangers, peak_memory, start_limited, unit_limit};
+use lucia_tests::load::{PartialRequest, SMALLEST_MEMORY, flood_with_strangers, peak_memory, start_limited};
 use lucia_tests::programs::{CONTROLLER_NAME, Running, Site};
 use lucia_tests::sim::{Dialer, Failure, SimNode};
 use tokio::runtime::Builder;
@@ -63,7 +63,7 @@ async fn await_controller(site: &Site) -> Result<Dialer, Failure> {
 /// Measures memory, as a share of the unit's limit, with every connection in use: first with the strangers' buffers
 /// full, then with bodies.
 async fn measure_memory(bin: &Path, size: Size, figures: &mut Figures) -> Result<(), Failure> {
-    let limit = unit_limit()?;
+    let limit = SMALLEST_MEMORY;
     let (site, _worker) = default_site(bin).await?;
     let certificates = generated_fleet::generate(&site, size.count(NODES))?;
     let cgroup = match MemoryCgroup::new("strangers", limit) {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::HEARTBEAT_INTERVAL;
 use lucia_tests::cgroup::MemoryCgroup;
-use lucia_tests::load::{peak_memory, start_limited, unit_files, unit_limit};
+use lucia_tests::load::{SMALLEST_MEMORY, peak_memory, start_limited, unit_files};
 use lucia_tests::sim::Failure;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tokio::time::sleep;
@@ -26,7 +26,7 @@ const ORDERS: u32 = 200;
 const WOKEN: usize = 500;
 
 pub(crate) fn measure(bin: &Path, size: Size, figures: &mut Figures) -> Result<(), Failure> {
-    let cgroup = MemoryCgroup::new("waiting", unit_limit()?);
+    let cgroup = MemoryCgroup::new("waiting", SMALLEST_MEMORY);
     let cgroup = Arc::new(cgroup.inspect_err(|err| figures.skip("under `MemoryMax=`", err)).ok());
     let driver = Driver::generated(bin, size.count(NODES), Layout::OwnAddresses)?;
     let (limit, mut table) = (Arc::clone(&cgroup), std::mem::take(figures));
@@ -114,7 +114,7 @@ async fn measure_delivery(
     ));
     figures.add(
         "peak memory, as a share of `MemoryMax=`",
-        peak_memory(pid)? as f64 / unit_limit()? as f64,
+        peak_memory(pid)? as f64 / SMALLEST_MEMORY as f64,
         "",
         Goal::AtMost(0.8),
     );
