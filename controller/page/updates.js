@@ -1,5 +1,6 @@
 // Checking and installing updates.
 import { call, look } from './call.js';
+import { saveFile } from './export.js';
 import { refresh } from './refresh.js';
 import { by, openDialog, showNotice } from './notice.js';
 
@@ -83,7 +84,21 @@ async function check(nodes, button) {
   await refresh();
 }
 
+// The controller has only the first packages, so the whole list comes from the node.
+async function savePackages(button) {
+  const lines = [];
+  for (let first; ;) {
+    const { checkUpdates } = await ask(button.closest('[data-id]').dataset.id, 'check-updates', { from: lines.length });
+    first ??= checkUpdates;
+    if (checkUpdates.checkedAt !== first.checkedAt) throw new Error('The server has just counted again. Try again.');
+    if (!checkUpdates.packages?.length || lines.length > 100000) break;
+    lines.push(...checkUpdates.packages.map((it) => `${it.name} ${it.current} -> ${it.candidate}${it.security ? ' (security)' : ''}\n`));
+  }
+  return saveFile(new Blob(lines, { type: 'text/plain' }), 'lucia-packages.txt', button);
+}
+
 export const ACTS = {
+  'all-packages': savePackages,
   start: async (part) => {
     if (isPaged()) {
       by('list-filter').value = new URLSearchParams(location.search).get('q') ?? '';

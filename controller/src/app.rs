@@ -10,7 +10,6 @@ use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_daemon::notify::Notifier;
 use lucia_daemon::random;
 use lucia_proto::base::time::Clock;
-use nix::sys::resource::{Resource, getrlimit};
 use thiserror::Error;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -19,10 +18,7 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use crate::config::{Config, PostgresUrl};
 use crate::failover::{Member, StandbyStatus};
-use crate::http::{
-    AppState, Timeouts, bind_operator, bind_tls, connection_limit_warning, mib_needed_if_over_unit_limit,
-    serve_monitoring, serve_operator, serve_tls,
-};
+use crate::http::{AppState, HostRoom, Timeouts, bind_operator, bind_tls, serve_monitoring, serve_operator, serve_tls};
 use crate::parts::{Parts, read_root_certificate};
 use crate::refusal::error_chain;
 use crate::store::open::LEASE_POLL;
@@ -115,14 +111,7 @@ impl App {
         timeouts: Timeouts,
     ) -> Result<Self, AppError> {
         let (now, controller) = (parts.clock.now(), Arc::new(parts));
-        if let Some(mebibytes) = mib_needed_if_over_unit_limit(config) {
-            tracing::warn!(
-                "with these connections.max and limits.devices the controller may need {mebibytes} MiB of memory, \
-                 more than its unit allows: set MemoryMax={mebibytes}M with systemctl edit lucia-controller"
-            );
-        }
-        let open_files = getrlimit(Resource::RLIMIT_NOFILE).map_or(u64::MAX, |(soft, _)| soft);
-        if let Some(warning) = connection_limit_warning(config, open_files) {
+        for warning in HostRoom::current().warnings(config) {
             tracing::warn!("{warning}");
         }
         let operator = bind_operator(&config.socket).or_failed("cannot use the operator's socket")?;

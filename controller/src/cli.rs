@@ -231,7 +231,9 @@ fn load_config(config_path: &Path) -> Result<Config, Exit> {
         };
         config(format!("cannot read the settings file {}: {error}{hint}", config_path.display()))
     })?;
-    Config::parse(&text).map_err(|error| config(format!("{}: {}", config_path.display(), error_chain(&*error))))
+    crate::http::HostRoom::current()
+        .parse_config(&text)
+        .map_err(|error| config(format!("{}: {}", config_path.display(), error_chain(&*error))))
 }
 
 /// Switches from root to the owner of the controller's files, so that root follows no planted link and creates no file there.
@@ -356,8 +358,8 @@ fn run_daemon(config: &Config, daemon: impl Future<Output = Result<(), AppError>
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_io()
         .enable_time()
-        // One thread: a call takes a tenth of a millisecond, so waking a second one costs more than it gains
-        // (BENCHMARKS.md). Disk I/O runs on its own threads.
+        // One thread: a call takes a tenth of a millisecond, so waking a second one costs more than it gains.
+        // Disk I/O runs on its own threads.
         .worker_threads(1)
         // Blocking calls are serialised on one journal, so more threads would only use more memory.
         .max_blocking_threads(16)

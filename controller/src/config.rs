@@ -82,11 +82,9 @@ pub enum SourceBinding {
 }
 
 /// Size limits of the journal.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
-#[serde(deny_unknown_fields, rename_all = "kebab-case", default)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// Maximum machines, including nodes.
-    #[serde(rename = "devices")]
     pub machines: usize,
     /// Maximum installation tasks, including ended ones.
     pub tasks: usize,
@@ -194,13 +192,21 @@ struct RawConfig {
     proxy_protocol: bool,
     allowed_networks: Vec<String>,
     store: RawStore,
-    limits: Limits,
+    limits: RawLimits,
     connections: RawConnections,
     results: RawRetention,
     history: RawHistory,
     thresholds: RawThresholds,
     metrics: RawMetrics,
     log: LogSettings,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "kebab-case")]
+struct RawLimits {
+    #[serde(rename = "devices")]
+    machines: Option<usize>,
+    tasks: Option<usize>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -277,6 +283,11 @@ impl Config {
     /// # Errors
     /// Invalid TOML, an unknown setting, or an unusable value. The message names the setting.
     pub fn parse(text: &str) -> Result<Self, Failure> {
+        Self::parse_for_fleet(text, MACHINES_DEFAULT)
+    }
+
+    /// Like [`Self::parse`], with another default for `limits.devices`.
+    pub(crate) fn parse_for_fleet(text: &str, default_machines: usize) -> Result<Self, Failure> {
         let raw: RawConfig = toml::from_str(text).or_failed("cannot parse the settings")?;
         let names = raw
             .names
@@ -293,7 +304,8 @@ impl Config {
         if raw.proxy_protocol && raw.trusted_proxies.is_empty() {
             return invalid_setting("proxy-protocol", "needs the load balancer's addresses in trusted-proxies");
         }
-        let Limits { machines, tasks } = raw.limits;
+        let machines = raw.limits.machines.unwrap_or(default_machines);
+        let tasks = raw.limits.tasks.unwrap_or_else(|| machines.saturating_mul(2).clamp(TASKS_DEFAULT, TASKS_MAX));
         if machines == 0 || machines > MACHINES_MAX {
             return invalid_setting("limits.devices", &format!("must be 1 to {MACHINES_MAX}"));
         }
@@ -339,7 +351,7 @@ impl Config {
             proxy_protocol: raw.proxy_protocol,
             allowed_networks: parse_networks("allowed-networks", &raw.allowed_networks)?,
             store: raw.store.parse()?,
-            limits: raw.limits,
+            limits: Limits { machines, tasks },
             connections,
             results,
             history_days,
@@ -458,7 +470,7 @@ impl Default for RawConfig {
             proxy_protocol: false,
             allowed_networks: PRIVATE_NETWORKS.map(str::to_owned).to_vec(),
             store: RawStore::default(),
-            limits: Limits::default(),
+            limits: RawLimits::default(),
             connections: RawConnections::default(),
             results: RawRetention::default(),
             history: RawHistory::default(),

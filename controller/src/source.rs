@@ -85,12 +85,12 @@ impl TokenBucket {
             let full_at = full_at.max(now).saturating_add(each);
             (rate.most > 0 && full_at - now <= window).then_some(full_at)
         };
-        self.full_at.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less).is_ok()
+        self.full_at.try_update(Ordering::Relaxed, Ordering::Relaxed, less).is_ok()
     }
 
     pub(crate) fn return_token(&self, rate: Rate) {
         let each = saturating_nanos(rate.window) / u64::from(rate.most.max(1));
-        let _ = self.full_at.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |full_at| full_at.checked_sub(each));
+        let _ = self.full_at.try_update(Ordering::Relaxed, Ordering::Relaxed, |full_at| full_at.checked_sub(each));
     }
 
     pub(crate) fn is_full(&self, now: Duration) -> bool {

@@ -191,7 +191,7 @@ impl EndpointCertificate {
         const FORGED: &str = "rejected a TLS certificate that nodes would not accept";
         let mut roots = rustls::RootCertStore::empty();
         roots.add_parsable_certificates(self.root.clone());
-        let provider = Arc::new(ring::default_provider());
+        let provider = lucia_daemon::tls::crypto_provider();
         let verifier =
             WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider).build().or_failed(NO_TLS)?;
         let certificates = self.parse_chain(chain.to_owned())?.certified.cert;
@@ -311,7 +311,7 @@ pub fn server_config(
     endpoint: Arc<EndpointCertificate>,
     page: Option<Arc<PageCertificate>>,
 ) -> Result<Arc<rustls::ServerConfig>, Failure> {
-    let mut config = rustls::ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let mut config = rustls::ServerConfig::builder_with_provider(lucia_daemon::tls::crypto_provider())
         .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])
         .or_failed(NO_TLS)?
         .with_no_client_auth()

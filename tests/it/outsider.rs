@@ -118,7 +118,7 @@ impl Fleet {
         let script = Script::new(script.as_bytes()).unwrap();
         let body = Body::Exec(Exec {
             interpreter: Interpreter::Sh,
-            script,
+            script: script.into(),
             timeout_seconds: 10,
             memory_mib: None,
             account: None,

@@ -26,14 +26,8 @@ const EACH: usize = 64;
 /// The delay before reopening a refused or closed connection.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// Returns the memory limit of the controller's unit, in bytes.
-///
-/// # Errors
-/// When the unit sets no limit.
-pub fn unit_limit() -> Result<u64, Failure> {
-    let given = UNIT.lines().find_map(|line| line.strip_prefix("MemoryMax=")?.strip_suffix('M'));
-    Ok(given.ok_or("the unit limits no memory")?.parse::<u64>()? << 20)
-}
+/// The memory that the controller is sized for on the smallest host, in bytes.
+pub const SMALLEST_MEMORY: u64 = 1280 << 20;
 
 /// Returns the open file limit of the controller's unit.
 ///

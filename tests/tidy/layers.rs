@@ -39,10 +39,12 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
 /// The only dependencies allowed in the bottom layer: no I/O, clock or runtime.
 const PROTO_DEPENDENCIES: &[&str] = &[
     "base64",
+    "bytes",
     "hex",
     "hpke",
     "icu_properties",
     "ipnet",
+    "memchr",
     "p256",
     "rcgen",
     "ring",

@@ -18,7 +18,7 @@ use lucia_proto::base::network::source_of;
 use lucia_proto::base::text::error_chain;
 use rcgen::{KeyPair, SanType};
 use rustls::client::danger::HandshakeSignatureValid;
-use rustls::crypto::{CryptoProvider, ring, verify_tls13_signature};
+use rustls::crypto::{CryptoProvider, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{Acceptor, NoServerSessionStorage};
@@ -114,7 +114,7 @@ async fn handshake(tcp: TcpStream, daemon: &Arc<Daemon>, key: &KeyPair) -> Resul
     tcp.set_nodelay(true)?;
     // Nothing is signed for a peer that does not speak TLS.
     let hello = LazyConfigAcceptor::new(Acceptor::default(), tcp).await?;
-    let (ca, provider) = (daemon.state()?.ca, Arc::new(ring::default_provider()));
+    let (ca, provider) = (daemon.state()?.ca, lucia_daemon::tls::crypto_provider());
     let leaf = ca.sign_server(key, own_names(&daemon.host))?.der().clone();
     let chain = [leaf].into_iter().chain(ca.cross_signed.map(|ca| ca.der().to_vec().into())).collect();
     let mut config = ServerConfig::builder_with_provider(Arc::clone(&provider))
@@ -130,8 +130,8 @@ async fn handshake(tcp: TcpStream, daemon: &Arc<Daemon>, key: &KeyPair) -> Resul
 fn own_names(host: &Host) -> Vec<SanType> {
     let interfaces = nix::ifaddrs::getifaddrs().into_iter().flatten().filter_map(|interface| interface.address);
     let addresses = interfaces.filter_map(|address| match (address.as_sockaddr_in(), address.as_sockaddr_in6()) {
-        (Some(v4), _) => Some(IpAddr::V4(v4.ip())).filter(|_| !v4.ip().is_link_local()),
-        (_, Some(v6)) => Some(IpAddr::V6(v6.ip())).filter(|_| !v6.ip().is_unicast_link_local()),
+        (Some(v4), _) => (!v4.ip().is_link_local()).then_some(IpAddr::V4(v4.ip())),
+        (_, Some(v6)) => (!v6.ip().is_unicast_link_local()).then_some(IpAddr::V6(v6.ip())),
         (None, None) => None,
     });
     let addresses: BTreeSet<_> = addresses.chain([Ipv4Addr::LOCALHOST.into()]).collect();

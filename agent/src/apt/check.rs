@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use lucia_daemon::clock::SystemClock;
 use lucia_daemon::failure::Failure;
-use lucia_proto::base::limits::{UPDATE_COUNT_MAX, UPDATE_PACKAGES_MAX};
+use lucia_proto::base::limits::UPDATE_COUNT_MAX;
 use lucia_proto::base::time::Clock as _;
-use lucia_proto::node::heartbeat::{Message, Package, UpdateState, Updates};
+use lucia_proto::node::heartbeat::{Message, UpdateState, Updates};
+use lucia_proto::node::updates::Package;
 use lucia_proto::node::updates::{UpdateDetail, UpdateGaps};
 use lucia_proto::orders::{InstallUpdates, UpdateScope};
 use tokio::time::Instant;
@@ -156,7 +157,7 @@ pub(super) fn summarize_updates(all: &AptSimulation, security: &AptSimulation) -
     Updates {
         count,
         security_count: counted(security, count),
-        packages: urgent.into_iter().chain(others).take(UPDATE_PACKAGES_MAX).collect(),
+        packages: urgent.into_iter().chain(others).collect(),
         ..UNCHECKED
     }
 }

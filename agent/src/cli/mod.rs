@@ -252,7 +252,6 @@ fn file_option_for_token(argument: &str) -> Option<&'static str> {
 }
 
 /// Runs the subcommand in `arguments`.
-#[must_use]
 pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     let arguments: Vec<_> = arguments.into_iter().collect();
     // Before parsing, whose errors would quote it.

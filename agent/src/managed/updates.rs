@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use lucia_daemon::backoff::{Backoff, RetryPolicy};
 use lucia_proto::base::json;
-use lucia_proto::base::limits::REPORT_MAX;
+use lucia_proto::base::limits::{REPORT_MAX, UPDATE_PACKAGES_MAX};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::heartbeat::{Heartbeat, HeartbeatFields, Message, UpdateState, Updates};
 use tokio::sync::Notify;
@@ -94,6 +94,7 @@ async fn run_update_check(runner: &impl Runner, force_refresh: bool) -> UpdateFi
 pub(super) fn attach_updates_that_fit(report: Heartbeat, updates: Option<Updates>, include_details: bool) -> Heartbeat {
     let Some(mut updates) = updates else { return report };
     updates.detail = updates.detail.filter(|_| include_details);
+    updates.packages.truncate(UPDATE_PACKAGES_MAX);
     let attach = |updates| {
         let full = Heartbeat::try_from(HeartbeatFields { updates: Some(updates), ..(*report).clone() }).ok()?;
         (json::to_string(&full).ok()?.len() <= REPORT_MAX).then_some(full)
@@ -104,7 +105,7 @@ pub(super) fn attach_updates_that_fit(report: Heartbeat, updates: Option<Updates
 
 #[cfg(test)]
 mod tests {
-    use lucia_proto::node::heartbeat::Package;
+    use lucia_proto::node::updates::Package;
 
     use super::*;
     use crate::host::scratch::Scratch;

@@ -8,11 +8,15 @@ use std::time::Duration;
 
 use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_proto::base::limits::{SCRIPT_MEMORY_DEFAULT_MIB, SCRIPTS_AT_ONCE};
-use lucia_proto::node::results::JobSummary;
-use lucia_proto::orders::{Exec, Interpreter};
+use lucia_proto::node::results::{JobEnd, JobSummary};
+use lucia_proto::orders::{Exec, Interpreter, OrderFile, OrderKind, OrderScript};
+use tokio::time::Instant;
 
+use super::job::download::download;
 use super::job::process::{JobProcess, RunAsJob};
+use super::job::signers::require_still_ordered;
 use crate::host::command::clean_command;
+use crate::host::state::StateDir;
 use crate::keys::passwd::{self, LocalAccount};
 use crate::owners::policy;
 use crate::systemd::job::{JobLimits, Sandbox};
@@ -48,10 +52,17 @@ impl RunAsJob for Exec {
                 self.interpreter
             )));
         }
+        let text = match &self.script {
+            OrderScript::Inline(script) => script.as_str().as_bytes().to_vec(),
+            OrderScript::File(file) => match Box::pin(download_script(process, *file)).await? {
+                Ok(bytes) => bytes,
+                Err(end) => return Ok(Some(process.build_summary(end))),
+            },
+        };
         // PID 1 creates and removes the directory, which others can enter.
         let script = Path::new("/run").join(process.job.unit_name()).join("script");
         let file = File::options().write(true).create_new(true).mode(0o600).open(&script);
-        file.and_then(|mut file| file.write_all(self.script.as_str().as_bytes()))
+        file.and_then(|mut file| file.write_all(&text))
             .and_then(|()| chown(&script, Some(uid), None))
             .or_failed("cannot write the script to /run")?;
         let is_root = (uid, gid) == (0, 0);
@@ -67,6 +78,25 @@ impl RunAsJob for Exec {
         command.current_dir(if Path::new(&home).is_dir() { &home } else { "/" });
         process.run_script(command).await.map(Some)
     }
+}
+
+/// Returns the script, or how the job ended first. The download counts toward the job's time.
+async fn download_script(process: &mut JobProcess, file: OrderFile) -> Result<Result<Vec<u8>, JobEnd>, Failure> {
+    let (state, began, limit) = (StateDir::open(&process.root)?, Instant::now(), process.job.limits.time);
+    let (root, order) = (process.root.clone(), process.job.order);
+    let bytes = tokio::select! {
+        bytes = download(&root, &state, order, file) => bytes?,
+        is_stopped = process.wait_for_stop_signal(limit) => {
+            return if is_stopped { Ok(Err(JobEnd::Stopped)) } else { Err(Failure::new("the script did not arrive within its time limit")) };
+        }
+    };
+    // The controller can drag out the download.
+    require_still_ordered(process, &state, OrderKind::Exec).await?;
+    if process.wait_for_stop_signal(Duration::ZERO).await {
+        return Ok(Err(JobEnd::Stopped));
+    }
+    process.job.limits.time = limit.saturating_sub(began.elapsed());
+    Ok(Ok(bytes))
 }
 
 fn check_time_limit(wanted: u32, allowed: u32) -> Result<(), Failure> {

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use lucia_daemon::backoff::Backoff;
 use lucia_daemon::clock::shortened_for_tests;
 use lucia_daemon::failure::Failure;
 use lucia_daemon::random;
@@ -15,7 +14,6 @@ use lucia_proto::node::results::{JobEnd, JobSummary};
 use lucia_proto::orders::{
     Body, DeleteStackData, OrderHead, OrderKind, StackAction, StackDeploy, StackOrder, StackRollbackTo,
 };
-use lucia_proto::owners::policy::Rule;
 use lucia_proto::stacks::archive::StackArchive;
 use lucia_proto::stacks::files::StackFiles;
 use lucia_proto::stacks::log::EncryptedLog;
@@ -23,15 +21,14 @@ use lucia_proto::stacks::names::StackName;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::job::download::connect;
+use super::job::download::download;
 use super::job::process::{JobProcess, RunAsJob};
-use super::job::signers::{require_authorized, wait_for_recent_heartbeat};
+use super::job::signers::require_still_ordered;
 use super::record::{LoadedRecord, OrderRecord, issue_time, verified_body};
 use crate::host::error_chain;
 use crate::host::root::Root;
 use crate::host::state::StateDir;
 use crate::identity::key;
-use crate::owners::policy;
 use crate::runtime::{EngineState, RuntimeSetup};
 use crate::stacks::outcome::{FailureCause, StackOutcome};
 use crate::stacks::record::{DatedOrder, DeployOptions};
@@ -189,18 +186,6 @@ async fn wait_for_agent() -> Result<(), Failure> {
     Ok(())
 }
 
-/// While the daemon is down, root can change the policy or the node's key, and a signer can be removed unnoticed.
-async fn require_still_ordered(process: &mut JobProcess, state: &StateDir, kind: OrderKind) -> Result<(), Failure> {
-    let order = process.job.order;
-    if !process.is_committed() {
-        wait_for_recent_heartbeat(process, async |process| require_authorized(&process.root, state, order)).await?;
-    }
-    if policy::read(&process.root).rules.effective_rule(kind) == Rule::Forbid {
-        return Err(Failure::new(format!("the node's policy now forbids {}", kind.as_str())));
-    }
-    issue_time(state, order).map(drop)
-}
-
 /// Returns whether the node has accepted such an order for this stack. The first argument is whether its job is open.
 fn has_accepted(
     state: &StateDir,
@@ -342,10 +327,8 @@ impl StackJob<'_> {
 
     async fn fetch_files(&mut self, deploy: &StackDeploy) -> Result<StackFiles, Failure> {
         tracing::info!("downloading {}", format_bytes(deploy.size));
-        let (mut client, certificate) = connect(&self.process.root, &self.state)?;
-        let backoff = Backoff::new(u64::from_be_bytes(*random::bytes()?));
-        let files =
-            self.unpack(&client.download(self.order.id, deploy.file(), &certificate, backoff).await?, deploy.sha256)?;
+        let files = self
+            .unpack(&download(&self.process.root, &self.state, self.order.id, deploy.file()).await?, deploy.sha256)?;
         // The controller can drag out the download, and a build runs before the commit.
         wait_for_agent().await?;
         require_still_ordered(self.process, &self.state, OrderKind::Stack).await?;

@@ -39,7 +39,7 @@ impl SharedImageChecks {
             (times.len() < CHECKS_MAX).then(|| times.push(now)).is_some()
         });
         self.wanted.send_if_modified(|wanted| started && wanted.insert(stack));
-        Ok(UpdateCheck { started, checked_at })
+        Ok(UpdateCheck { started, checked_at, packages: None })
     }
 }
 

@@ -51,9 +51,10 @@ impl<R: Runner> QuerySources<'_, R> {
             QueryBody::ExecStatus(query) => {
                 json::to_string(&exec_status::read_progress(&query, self.root, &self.inbox.borrow())?)
             }
-            QueryBody::CheckUpdates(query) => json::to_string(&match query.stack {
-                Some(stack) => self.images.request(self.root, stack, Instant::now())?,
-                None => updates::request_update_check(self.root, self.updates)?,
+            QueryBody::CheckUpdates(query) => json::to_string(&match (query.stack, query.from) {
+                (Some(stack), _) => self.images.request(self.root, stack, Instant::now())?,
+                (None, Some(from)) => updates::list_packages(self.updates, from),
+                (None, None) => updates::request_update_check(self.root, self.updates)?,
             }),
             QueryBody::Services(query) => json::to_string(&services::list_units(&query).await?),
             QueryBody::Containers(_) => json::to_string(&containers::list_containers(self.root).await?),

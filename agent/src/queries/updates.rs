@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use lucia_daemon::failure::Failure;
 use lucia_proto::node::heartbeat::{UpdateState, Updates};
-use lucia_proto::node::updates::UpdateCheck;
+use lucia_proto::node::updates::{PACKAGES_PER_ANSWER, UpdateCheck};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
@@ -46,5 +46,41 @@ pub(crate) fn request_update_check(root: &Root, updates: &SharedUpdates) -> Resu
         updates.recounts.send_modify(|recounts| *recounts = if refreshes { 0 } else { *recounts + 1 });
         updates.check.notify_one();
     }
-    Ok(UpdateCheck { started, checked_at: updates.summary.borrow().as_ref().and_then(|summary| summary.checked_at) })
+    Ok(UpdateCheck {
+        started,
+        checked_at: updates.summary.borrow().as_ref().and_then(|summary| summary.checked_at),
+        packages: None,
+    })
+}
+
+/// Returns a page of the packages that the last check found.
+pub(crate) fn list_packages(updates: &SharedUpdates, from: u32) -> UpdateCheck {
+    let summary = updates.summary.borrow();
+    let page = summary.iter().flat_map(|summary| &summary.packages).skip(from as usize).take(PACKAGES_PER_ANSWER);
+    let checked_at = summary.as_ref().and_then(|summary| summary.checked_at);
+    UpdateCheck { started: false, checked_at, packages: Some(page.cloned().collect()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use lucia_proto::node::updates::Package;
+
+    use super::*;
+
+    #[test]
+    fn pages_list_every_package_and_start_no_check() {
+        let package = |number: usize| {
+            let [name, current, candidate] = [&format!("p{number}"), "1", "2"].map(|text| text.parse().unwrap());
+            Package { name, current, candidate, security: false }
+        };
+        let (shared, packages) = (SharedUpdates::default(), Vec::from_iter((0..601).map(package)));
+        shared.summary.send_replace(Some(Updates {
+            count: 601,
+            packages: packages.clone(),
+            ..crate::apt::check::UNCHECKED
+        }));
+        let pages = [0, 250, 500, 601].map(|from| list_packages(&shared, from).packages.unwrap().to_vec());
+        assert_eq!((pages.concat(), pages[3].len()), (packages, 0));
+        assert!(shared.last_refresh.borrow().is_none());
+    }
 }

@@ -1,6 +1,8 @@
 //! Which of a stack's deployed files are no longer as signed. The daemon asks this with each survey.
 
 use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::Read as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 
@@ -58,13 +60,27 @@ impl FileComparison {
         let stamp = whole.symlink_metadata().ok().map(|found| (found.ino(), found.ctime(), found.ctime_nsec()));
         let hash = match before.hashes.get(&whole).filter(|(known, _)| Some(*known) == stamp) {
             Some((_, hash)) => *hash,
-            None => match tree.read(path, STACK_BYTES_MAX as u64).map_err(|_| FileChange::Unreadable)? {
-                TreeEntry::File(bytes, _) => Some(Digest::of(&bytes)),
-                TreeEntry::Missing => return Err(FileChange::Deleted),
-                TreeEntry::Directory(_) | TreeEntry::Below(_) | TreeEntry::Link | TreeEntry::Other => None,
+            None => match tree.open_file(path).map_err(|_| FileChange::Unreadable)? {
+                Some(file) => hash_file(&file)?,
+                None if matches!(tree.read(path, 0), Ok(TreeEntry::Missing)) => return Err(FileChange::Deleted),
+                None => None,
             },
         };
         self.hashes.extend(stamp.map(|stamp| (whole, (stamp, hash))));
         Ok(hash)
     }
+}
+
+/// Reads it piece by piece, because the daemon has less memory than a deployed file may take.
+fn hash_file(file: &File) -> Result<Option<Digest>, FileChange> {
+    if !file.metadata().is_ok_and(|found| found.is_file() && found.size() <= STACK_BYTES_MAX as u64) {
+        return Ok(None);
+    }
+    let (mut rest, mut result) = (file.take(STACK_BYTES_MAX as u64 + 1), Ok(()));
+    let hash = Digest::of_parts(std::iter::from_fn(|| {
+        let mut piece = Vec::new();
+        result = rest.by_ref().take(64 * 1024).read_to_end(&mut piece).map(drop);
+        Some(piece).filter(|piece| result.is_ok() && !piece.is_empty())
+    }));
+    result.map(|()| Some(hash)).map_err(|_| FileChange::Unreadable)
 }

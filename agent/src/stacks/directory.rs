@@ -12,13 +12,14 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_daemon::ignore_rules::IgnoreRules;
 use lucia_durable::{DirRules, FileLock, FileName, FileRules, FileTree, PrivateDir, TreeEntry, TreeError};
 use lucia_proto::base::bounded::Version;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::STACK_BYTES_MAX;
-use lucia_proto::stacks::files::{DIRECTORY_MODE_BITS, StackFile, StackFiles};
+use lucia_proto::stacks::files::{DIRECTORY_MODE_BITS, StackFile, StackFiles, wiped_on_drop};
 use lucia_proto::stacks::names::{StackName, StackPath};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -54,8 +55,8 @@ pub(super) struct FileRecord {
 
 impl StateFile for FileRecord {
     const NAME: &'static str = "files.json";
-    /// Several times what the most files with the longest paths need.
-    const BYTES_MAX: usize = 32 << 20;
+    /// Twice what the most files with the longest paths need.
+    const BYTES_MAX: usize = 128 << 20;
     const LOSS: &'static str = "will replace no file that differs";
 
     /// Version 0.4 did not record which files an adopted directory had before.
@@ -135,7 +136,9 @@ impl FileState {
 /// A change that has no conflict. Nothing of it is on disk yet.
 pub struct FilePlan {
     change: FileChange,
-    contents: BTreeMap<Digest, Zeroizing<Vec<u8>>>,
+    contents: BTreeMap<Digest, Bytes>,
+    /// The size of `contents`.
+    saved_bytes: usize,
     /// The files whose contents no deploy wrote.
     overwritten: BTreeSet<StackPath>,
 }
@@ -154,11 +157,12 @@ impl FilePlan {
     ) -> Result<(), Failure> {
         let [before, after] = [before, after].map(|file| {
             let (state, bytes) = file?;
-            self.contents.insert(state.sha256, bytes);
+            let size = bytes.len();
+            self.saved_bytes += self.contents.insert(state.sha256, bytes).map_or(size, |_| 0);
             Some(state)
         });
         self.change.steps.push(FileStep { path: path.clone(), before, after });
-        if self.contents.values().map(|bytes| bytes.len()).sum::<usize>() > CONTENTS_MAX {
+        if self.saved_bytes > CONTENTS_MAX {
             let why = format!("the files to overwrite have grown too large to save for a rollback; move {path} away");
             return Err(Failure::new(why));
         }
@@ -333,8 +337,12 @@ impl StackDirectory {
 
     /// Compares a revision with the directory, and changes nothing.
     pub fn plan(&self, files: &StackFiles, choice: FileChoice<'_>) -> Result<FilePlan, FilePlanError> {
-        let mut plan =
-            FilePlan { change: FileChange::default(), contents: BTreeMap::new(), overwritten: BTreeSet::new() };
+        let mut plan = FilePlan {
+            change: FileChange::default(),
+            contents: BTreeMap::new(),
+            saved_bytes: 0,
+            overwritten: BTreeSet::new(),
+        };
         // Removals come first, because they can make room for a file.
         let (removed, mut conflicts) = (self.plan_removals(files, &mut plan)?, Vec::new());
         for (path, file) in files.iter() {
@@ -455,7 +463,7 @@ impl StackDirectory {
         Ok(match self.tree.read(path.as_str(), FILE_MAX)? {
             TreeEntry::File(bytes, metadata) => {
                 let state = FileState::of(&bytes, &metadata);
-                (OnDisk::File(state.sha256), Some((state, bytes.into())))
+                (OnDisk::File(state.sha256), Some((state, wiped_on_drop(bytes))))
             }
             TreeEntry::Link => (OnDisk::Link, None),
             entry if is_vacant(&entry, removed) => (OnDisk::Nothing, None),
@@ -564,8 +572,8 @@ impl StackDirectory {
             }
         }
         // Nothing deletes a directory, except a file that takes its place.
-        let was_replaced =
-            |path: &StackPath| change.steps.iter().any(|step| Path::new(path.as_str()).starts_with(step.path.as_str()));
+        let files: BTreeSet<&str> = change.steps.iter().map(|step| step.path.as_str()).collect();
+        let was_replaced = |path: &StackPath| path.parents().chain([path.as_str()]).any(|it| files.contains(it));
         let replaced =
             self.record.directories.iter().filter(|(path, _)| was_replaced(path)).map(|(path, mode)| (path, *mode));
         for (path, mode) in
@@ -638,7 +646,7 @@ impl StackDirectory {
     }
 }
 
-type SavedFile = (FileState, Zeroizing<Vec<u8>>);
+type SavedFile = (FileState, Bytes);
 
 fn has_contents(on_disk: OnDisk, state: Option<FileState>) -> bool {
     matches!((on_disk, state), (OnDisk::File(found), Some(state)) if found == state.sha256)

@@ -9,7 +9,7 @@ use lucia_daemon::failure::Failure;
 use lucia_durable::{FileName, PrivateDir};
 use lucia_proto::base::bounded::Version;
 use lucia_proto::base::digest::Digest;
-use lucia_proto::base::limits::{STACK_BYTES_MAX, STACK_REVISIONS_MAX};
+use lucia_proto::base::limits::STACK_REVISIONS_MAX;
 use lucia_proto::base::names::ContainerName;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::OrderId;
@@ -179,7 +179,7 @@ pub(super) struct StackSummary {
 impl StateFile for StackRecord {
     const NAME: &'static str = "deploy.json";
     /// Six resolved projects.
-    const BYTES_MAX: usize = 6 * STACK_BYTES_MAX;
+    const BYTES_MAX: usize = 96 << 20;
 
     /// Version 0.4 had one previous revision, and each revision's `.env`, which is among its files.
     fn migrate(record: &mut Value) {

@@ -7,11 +7,12 @@ use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 
+use bytes::Bytes;
 use lucia_daemon::failure::Failure;
 use lucia_durable::{DirRules, FileName, FileRules, PrivateDir};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::ORDER_FILE_MAX;
-use lucia_proto::stacks::files::{StackFile, StackFiles};
+use lucia_proto::stacks::files::{StackFile, StackFiles, wiped_on_drop};
 use zeroize::Zeroizing;
 
 use super::directory::StackDirectory;
@@ -38,8 +39,9 @@ fn prune(state: &PrivateDir, subdir: &str, is_wanted: impl Fn(&PrivateDir, &File
 
 /// Stores the files of the archive `id`, after their SHA-256.
 pub(super) fn store_revision(state: &PrivateDir, id: Digest, files: &StackFiles) -> Result<(), Failure> {
-    let (dir, bytes) = (state.create_subdir(&FileName::new(REVISIONS)?, DirRules::private())?, files.to_bytes());
-    let stored = Zeroizing::new([Digest::of(&bytes).as_bytes(), bytes.as_slice()].concat());
+    let (dir, bytes) = (state.create_subdir(&FileName::new(REVISIONS)?, DirRules::private())?, files.to_parts());
+    let stored =
+        Zeroizing::new([vec![Bytes::copy_from_slice(Digest::of_parts(&bytes).as_bytes())], bytes].concat().concat());
     Ok(dir.replace(&FileName::new(&id.to_string())?, &stored, PRIVATE)?)
 }
 
@@ -50,9 +52,9 @@ pub(super) fn read_revision(state: &PrivateDir, id: Digest) -> Option<StackFiles
         ORDER_FILE_MAX,
         FileRules::private(),
     );
-    let stored = Zeroizing::new(stored.ok()?.into_bytes()?);
+    let stored = wiped_on_drop(stored.ok()?.into_bytes()?);
     let (sha256, bytes) = stored.split_first_chunk()?;
-    StackFiles::from_bytes(bytes).ok().filter(|_| Digest::of(bytes).as_bytes() == sha256)
+    StackFiles::from_bytes(&stored.slice_ref(bytes)).ok().filter(|_| Digest::of(bytes).as_bytes() == sha256)
 }
 
 pub(super) fn prune_revisions(state: &PrivateDir, wanted: &[Digest]) {

@@ -27,8 +27,8 @@ use tokio::net::unix::pipe;
 use tokio::time::timeout;
 use zbus::export::futures_core::Stream as _;
 use zbus::proxy::SignalStream;
-use zbus::{Fd, OwnedObjectPath, OwnedVariant, Type, Variant};
 use zbus::{Connection, Proxy, connection};
+use zbus::{Fd, OwnedObjectPath, OwnedVariant, Type, Variant};
 
 use super::direct::DirectConnection;
 use super::job::{Job, Properties, Sandbox, base_unit_properties, to_micros_value};
@@ -76,7 +76,7 @@ struct SystemBus(Connection);
 
 impl SystemBus {
     async fn connect() -> zbus::Result<Self> {
-        connection::Builder::address(BUS)?.build().await.map(Self)
+        connection::Builder::address(BUS).build().await.map(Self)
     }
 
     async fn call<R: DeserializeOwned + Type>(&self, method: &str, body: &(impl Serialize + Type)) -> zbus::Result<R> {
@@ -88,7 +88,7 @@ impl SystemBus {
         R: TryFrom<OwnedVariant, Error = zbus::Error>,
     {
         let reply = self.0.call_method(Some(SYSTEMD), path, Some(PROPERTIES), "Get", &(interface, name)).await?;
-        Ok(reply.body().deserialize::<OwnedVariant>()?.try_into()?)
+        reply.body().deserialize::<OwnedVariant>()?.try_into()
     }
 
     async fn start_transient_unit(&self, name: &str, properties: Properties) -> zbus::Result<OwnedObjectPath> {
@@ -109,7 +109,7 @@ impl DirectConnection {
     where
         R: TryFrom<OwnedVariant, Error = zbus::Error>,
     {
-        Ok(self.call_method::<OwnedVariant>(path, PROPERTIES, "Get", &(interface, name)).await?.try_into()?)
+        self.call_method::<OwnedVariant>(path, PROPERTIES, "Get", &(interface, name)).await?.try_into()
     }
 
     /// Loading also succeeds for a unit that does not exist, which is then `inactive`.

@@ -13,10 +13,10 @@ use serde::de::DeserializeOwned;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::UnixStream;
 use zbus::message::Type::{Error as ErrorReply, MethodReturn, Signal};
-use zbus::wire::serialized::{Context, Data};
 use zbus::wire::NATIVE_ENDIAN;
-use zbus::{OwnedVariant, Type};
+use zbus::wire::serialized::{Context, Data};
 use zbus::{Error, Message, Result};
+use zbus::{OwnedVariant, Type};
 
 const SOCKET: &str = "/run/systemd/private";
 /// Exists if PID 1 is systemd; see sd_booted(3).
@@ -40,7 +40,7 @@ struct Received {
 }
 
 fn decode<T: DeserializeOwned + Type>(bytes: &[u8]) -> Result<T> {
-    Ok(Data::new(bytes, Context::new_dbus(NATIVE_ENDIAN, 0)).deserialize()?.0)
+    Ok(Data::new(bytes, Context::new(NATIVE_ENDIAN, 0)).deserialize()?.0)
 }
 
 impl DirectConnection {
@@ -76,7 +76,7 @@ impl DirectConnection {
         method: &str,
         body: &(impl Serialize + Type),
     ) -> Result<R> {
-        let call = Message::method_call(path, method)?.interface(interface)?.build(body)?;
+        let call = Message::method_call(path, method).interface(interface).build(body)?;
         self.0.write_all(call.data()).await?;
         decode(&self.receive_reply().await?)
     }

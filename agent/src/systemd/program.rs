@@ -267,7 +267,7 @@ impl Program {
                     .map(str::to_owned)
                     .collect(),
                 limit: Duration::from_secs(600),
-                output_max: 64 * 1024,
+                output_max: 4 << 20,
                 needs_run_sshd: false,
                 writable: None,
                 // The machine's own hooks of `apt-get update` may write anywhere.

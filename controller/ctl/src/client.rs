@@ -22,6 +22,7 @@ use lucia_people::api::host_api::{EVENTS_WAIT_MAX, HOST_ANSWER_MAX, NodesView};
 use lucia_people::api::jobs::{PROGRESS_WAIT_MAX, ProgressView, QueryForm, QueryView, ResultView};
 use lucia_people::api::labels::{Labels, LabelsView, NodeLabels};
 use lucia_people::api::owner_api::TrustView;
+use lucia_people::api::stacks::ArchiveChunk;
 use lucia_people::api::stacks::NodeStacks;
 use lucia_people::api::states::{NodeStates, WORKER_TIME_WAIT_MAX};
 use lucia_people::api::updates::UpdatesView;
@@ -160,7 +161,7 @@ impl OwnerIdentity {
         Ok(self.release.get_or_init(|| release))
     }
 
-    /// Lets this run sign orders that deploy `archive`. Call it only once its files have been shown.
+    /// Lets this run sign orders that name `archive`. If it came from the controller, its contents must have been shown.
     pub(crate) fn accept_revision(&self, archive: LocalFile) {
         *self.revision.lock().unwrap_or_else(PoisonError::into_inner) = Some(archive.into());
     }
@@ -325,6 +326,20 @@ impl Client {
         form: &F,
     ) -> Result<T, CallError> {
         self.send_with_rate_limit_retry(Call::new(call, path_id, "")?.with_body(form)?).await?.parse_json()
+    }
+
+    /// Returns what the controller sends as the stack's archive or the script file of an order. It is not checked.
+    pub(crate) async fn download_order_file(&self, code: &VerificationCode, size: u64) -> Result<Vec<u8>, CallError> {
+        let mut bytes = Vec::new();
+        while (bytes.len() as u64) < size {
+            let ArchiveChunk { bytes: chunk } =
+                self.fetch_page_after(PeopleCall::StackArchive, code, &bytes.len()).await?;
+            if chunk.is_empty() {
+                break;
+            }
+            bytes.extend_from_slice(&chunk);
+        }
+        Ok(bytes)
     }
 
     pub(crate) async fn fetch_page_after<T: DeserializeOwned>(

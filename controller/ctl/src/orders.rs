@@ -9,6 +9,7 @@ pub(crate) mod order;
 pub(crate) mod remains;
 pub(crate) mod rollout;
 pub(crate) mod screen;
+pub(crate) mod script_file;
 pub(crate) mod sign;
 pub(crate) mod ssh_keys;
 pub(crate) mod state_orders;

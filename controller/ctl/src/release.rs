@@ -9,7 +9,7 @@ use std::sync::atomic::AtomicBool;
 
 use lucia_people::api::agents::short_release_id;
 use lucia_proto::base::digest::Digest;
-use lucia_proto::base::limits::ORDER_FILE_MAX;
+use lucia_proto::base::limits::RELEASE_ARCHIVE_MAX;
 use lucia_proto::base::text::{error_chain, escape, format_bytes};
 use lucia_proto::orders::{Body, OrderFile, OrderKind, ParsedDraft, ReleaseArchive, UpdateAgent};
 use lucia_proto::pki::key::VerificationCode;
@@ -122,14 +122,15 @@ pub(crate) struct HashedDraft<'a> {
 }
 
 impl<'a> HashedDraft<'a> {
-    /// `revision` is the archive of a stack whose files this run has shown.
+    /// `revision` is the archive of a stack whose files this run has shown, or a script that it has read or shown.
     pub(crate) fn check(
         draft: &'a ParsedDraft<'a>,
         release: Option<&'a LocalRelease>,
         revision: Option<Arc<LocalFile>>,
     ) -> Result<Self, ReleaseError> {
         let (code, named) = (draft.verification_code(), draft.body().files());
-        let revision = revision.filter(|file| draft.head().kind == OrderKind::Stack && named == [file.listed]);
+        let revision = revision
+            .filter(|file| matches!(draft.head().kind, OrderKind::Stack | OrderKind::Exec) && named == [file.listed]);
         if named.is_empty() || revision.is_some() {
             return Ok(Self { draft, archives: Vec::new(), revision });
         }
@@ -180,13 +181,13 @@ fn find_archives(path: &Path) -> Result<Vec<PathBuf>, ReleaseError> {
 
 fn read_archive(path: &Path) -> Result<LocalArchive, ReleaseError> {
     let (mut bytes, invalid) = (Vec::new(), |why: &str| ReleaseError::Invalid(path.to_owned(), why.to_owned()));
-    let read = File::open(path).and_then(|file| file.take(ORDER_FILE_MAX + 1).read_to_end(&mut bytes));
+    let read = File::open(path).and_then(|file| file.take(RELEASE_ARCHIVE_MAX + 1).read_to_end(&mut bytes));
     let size = read.map_err(|error| ReleaseError::Unreadable(path.to_owned(), error))? as u64;
     if bytes.starts_with(b"!<arch>\n") {
         return Err(ReleaseError::Package(path.to_owned()));
     }
-    if size > ORDER_FILE_MAX {
-        return Err(invalid(&format!("it is larger than {}", format_bytes(ORDER_FILE_MAX))));
+    if size > RELEASE_ARCHIVE_MAX {
+        return Err(invalid(&format!("it is larger than {}", format_bytes(RELEASE_ARCHIVE_MAX))));
     }
     let manifest = Release::from_archive(&bytes).map_err(|error| invalid(&error_chain(&error)))?.manifest().clone();
     let architecture = manifest.architecture.ok_or_else(|| invalid("it does not name its architecture"))?;

@@ -34,5 +34,5 @@ mod wire;
 pub use self::operator::{bind_operator_socket as bind_operator, serve_operator};
 pub use self::state::{AppState, wait_for_stop};
 pub use self::wire::accept::{bind_tls, serve_monitoring, serve_stream, serve_tls};
-pub use self::wire::memory::{connection_limit_warning, mib_needed_if_over_unit_limit};
+pub use self::wire::memory::HostRoom;
 pub use self::wire::timeouts::Timeouts;

@@ -78,6 +78,8 @@ pub(crate) struct OrderPage<'a> {
     two: bool,
     /// Whether the current user has signed it.
     has_signed: bool,
+    /// Whether it names files, which the page cannot show.
+    has_files: bool,
     job: Option<JobFacts>,
     /// What a removal leaves on the machine: a heading and a list for its SSH keys and for its stacks.
     remains: Vec<(&'static str, String)>,
@@ -194,11 +196,12 @@ impl<'a> OrderPage<'a> {
         outcomes.sort_by_cached_key(|row| row.name.as_deref().map(natural_sort_key));
         let words =
             if frame.user_is_owner() || !is_body_owner_only(line.kind) { read.description_lines() } else { Vec::new() };
+        let has_files = !read.body().files().is_empty();
         let form_link = match read.body() {
             Body::InstallUpdates(install) => {
                 Some(format!("/updates#scope={}&held-too={}", install.scope, install.held_too))
             }
-            Body::Exec(_) => Some(format!("/run#again={}", line.code)),
+            Body::Exec(_) if !has_files => Some(format!("/run#again={}", line.code)),
             Body::Restart(_) | Body::RestartService(_) => Some(format!("/restart#again={}", line.code)),
             _ => None,
         };
@@ -213,7 +216,9 @@ impl<'a> OrderPage<'a> {
             signers: line.signers.iter().map(name).collect(),
             left: left.filter(|_| !line.state.is_finished()),
             outcomes,
-            here: sign_here(line.kind).filter(|_| page.is_some() && line.state == DraftState::Drafted && !has_signed),
+            here: sign_here(line.kind)
+                .filter(|_| page.is_some() && line.state == DraftState::Drafted && !has_signed && !has_files),
+            has_files,
             stop_here: sign_here(OrderKind::ExecStop),
             job: None,
             remains: Vec::new(),
@@ -249,7 +254,7 @@ impl<'a> OrderPage<'a> {
     /// Whether an owner can retry its rollout, but only with files that the page does not have.
     fn is_retried_with_luciactl(&self) -> bool {
         let rollout = self.job.as_ref().and_then(|job| job.rollout.as_ref());
-        self.order.kind.has_files()
+        self.has_files
             && self.order.kind.can_retry()
             && self.frame.user_is_owner()
             && rollout.is_some_and(|all| all.retry_plan().is_some())

@@ -58,8 +58,8 @@ impl SavedScripts {
         ScriptForm { name, interpreter, script, seen }: ScriptForm,
         requester: &Requester,
     ) -> Result<ScriptView, Refusal> {
-        script
-            .check_readable_by(interpreter)
+        interpreter
+            .check_reads_as_shown(script.as_str())
             .map_err(|why| Refusal::invalid_input(format!("script: cannot save {name}: {why}")))?;
         let audited = Some(AuditedScript { name: name.clone(), sha256: script.sha256() });
         let mut table = lock(&self.table);

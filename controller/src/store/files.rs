@@ -23,8 +23,10 @@ use crate::lock::lock;
 /// Bytes in each row of `file_chunks` but a file's last.
 pub(crate) const FILE_CHUNK: usize = 32 * 1024;
 const SHA256_LENGTH: usize = 64;
-/// All files and unfinished uploads, in bytes: about forty releases for two architectures.
-pub(crate) const STORE_BYTES_MAX: u64 = 512 * 1024 * 1024;
+/// All files and unfinished uploads, in bytes.
+pub(crate) const STORE_BYTES_MAX: u64 = 8 << 30;
+/// The files that no order needs, in bytes: about forty releases for two architectures.
+const UNUSED_BYTES_MAX: u64 = 512 << 20;
 /// Enough for a revision of a stack in every order.
 const FILES_MAX: usize = DRAFTS_MAX;
 /// Unfinished uploads.
@@ -247,11 +249,14 @@ impl FileStore {
         let mut unused: Vec<_> = contents.files.iter().map(|(file, at)| (*at, *file)).collect();
         unused.retain(|(at, file)| !needed.contains(file) && now.since(*at) >= FRESH_FOR);
         unused.sort();
+        let mut unused_bytes: u64 = unused.iter().map(|(_, file)| file.size).sum();
         let (mut oldest_first, mut evicted) = (unused.into_iter(), Vec::new());
         let (count, mut bytes) = (contents.all().count(), contents.all().map(|file| file.size).sum::<u64>());
-        while count - evicted.len() >= FILES_MAX || bytes + new.size > self.bytes_max {
+        while count - evicted.len() >= FILES_MAX || bytes + new.size > self.bytes_max || unused_bytes > UNUSED_BYTES_MAX
+        {
             let (_, file) = oldest_first.next()?;
             bytes -= file.size;
+            unused_bytes -= file.size;
             evicted.push(file);
         }
         Some(evicted)
@@ -290,6 +295,12 @@ impl FileStore {
             Err(UploadError::Mismatch)
         };
         stored.inspect_err(|_| self.discard_upload(file)).map(|()| received == file.size)
+    }
+
+    /// Deletes a file, if it is stored.
+    pub(crate) fn delete(&self, file: OrderFile) -> Result<(), Failure> {
+        let mut contents = lock(&self.contents);
+        if contents.files.contains_key(&file) { self.remove(&mut contents, file) } else { Ok(()) }
     }
 
     pub(crate) fn discard_idle_uploads(&self, now: UnixTime) {

@@ -8,7 +8,6 @@ use lucia_daemon::text_file;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::pki::peer_certificate::{CertificateDefect, PeerCertificate};
-use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::server::ParsedCertificate;
@@ -85,7 +84,7 @@ impl PageCertificate {
         // The parser's error may quote a line of the key.
         let key = PrivateKeyDer::from_pem_slice(key)
             .map_err(|_| Failure::new(format!("{key_file} is not an unencrypted private key in PEM")))?;
-        let certified = CertifiedKey::from_der(chain, key, &ring::default_provider())
+        let certified = CertifiedKey::from_der(chain, key, &lucia_daemon::tls::crypto_provider())
             .or_failed(format!("{key_file} is not the key of {chain_file}"))?;
         Ok((certified, fields.not_after))
     }

@@ -36,7 +36,7 @@ fn file_settings(dir: &Path) -> String {
 fn is_served(site: &Site, name: &str, certificate: &CertificateDer<'static>) -> bool {
     let mut roots = rustls::RootCertStore::empty();
     roots.add(certificate.clone()).unwrap();
-    let builder = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+    let builder = rustls::ClientConfig::builder_with_provider(lucia_daemon::tls::crypto_provider());
     let config = builder.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots);
     let name = name.to_owned().try_into().unwrap();
     let mut connection = rustls::ClientConnection::new(Arc::new(config.with_no_client_auth()), name).unwrap();

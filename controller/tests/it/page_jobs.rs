@@ -195,7 +195,10 @@ mod system {
         take_screenshots(&browser, "run");
         let (code, view) = submit(&site, &world, &browser);
         let Body::Exec(exec) = view.draft.parse().unwrap().body().clone() else { panic!("another kind") };
-        assert_eq!((exec.script.as_str(), exec.interpreter, exec.user()), (SCRIPT, Interpreter::Bash, "root"));
+        assert_eq!(
+            (exec.script.inline_text().unwrap(), exec.interpreter, exec.user()),
+            (SCRIPT, Interpreter::Bash, "root")
+        );
         browser.wait_for_text("update lucia-node-agent");
         take_screenshots(&browser, "unsigned");
 

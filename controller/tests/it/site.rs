@@ -236,7 +236,7 @@ impl Site {
         let stream = self.connect_plain()?;
         let mut roots = rustls::RootCertStore::empty();
         roots.add(self.root.clone()).unwrap();
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = lucia_daemon::tls::crypto_provider();
         let mut config = rustls::ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .unwrap()
@@ -260,7 +260,7 @@ impl Site {
     pub(crate) fn served_certificate(&self) -> Option<Vec<u8>> {
         let mut stream = TcpStream::connect(self.address).ok()?;
         stream.set_read_timeout(Some(TIMEOUT)).ok()?;
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = lucia_daemon::tls::crypto_provider();
         let shown = Arc::new(RecordingVerifier::default());
         let config = rustls::ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()

@@ -65,7 +65,6 @@ impl<E: Error> From<E> for Exit {
 }
 
 /// Prints the failure to standard error. The exit code is returned even if that write fails.
-#[must_use]
 pub fn print_failure(program: &str, exit: &Exit) -> ExitCode {
     if !exit.message.is_empty() {
         let _ = std::io::stderr().write_all(format_failure(program, exit).as_bytes());
@@ -79,7 +78,6 @@ fn format_failure(program: &str, exit: &Exit) -> String {
 }
 
 /// Prints the argument parser's output: help or version, which are not errors, or a usage error. It never quotes a token.
-#[must_use]
 pub fn print_clap_error(error: &clap::Error) -> ExitCode {
     let mut values = error.context().map(|(_, value)| value.to_string());
     // A closed pipe must not change the exit code.

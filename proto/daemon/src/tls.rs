@@ -72,12 +72,19 @@ pub fn peer_client_config(trust: PeerTrust) -> Result<ClientConfig, rustls::Erro
     Ok(config)
 }
 
+/// Returns the cryptography of every TLS connection.
+#[must_use]
+#[expect(deprecated, reason = "ring has no post-quantum key exchange, but the alternative is a second crypto library")]
+pub fn crypto_provider() -> Arc<rustls::crypto::CryptoProvider> {
+    Arc::new(rustls::crypto::ring::default_provider())
+}
+
 /// Returns a configuration that trusts only these CAs, without resumption.
 ///
 /// # Errors
 /// Passes on rustls errors, which cannot occur in our builds.
 pub fn client_config_with_roots(roots: RootCertStore) -> Result<ClientConfig, rustls::Error> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = crypto_provider();
     let mut config = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&TLS13, &TLS12])?
         .with_root_certificates(roots)

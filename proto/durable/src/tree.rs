@@ -130,6 +130,21 @@ impl FileTree {
         })
     }
 
+    /// Opens `path` for reading, if it is a regular file.
+    ///
+    /// # Errors
+    /// If the system cannot tell.
+    pub fn open_file(&self, path: &str) -> Result<Option<File>, TreeError> {
+        let Lookup { dir, rest } = self.look_up(path)?;
+        match rest.as_slice() {
+            [name] if file_type(&dir, name)? == Some(SFlag::S_IFREG) => {
+                let opened = dir.open_file(name.as_str(), OFlag::O_RDONLY, Mode::empty());
+                Ok(Some(opened.map_err(|source| ReadError::Failed { path: dir.entry_path(name), source })?))
+            }
+            _ => Ok(None),
+        }
+    }
+
     /// Atomically replaces a file, as [`PrivateDir::replace`] does, with this mode and this uid and gid, or ours. It
     /// creates missing directories, and removes a directory in the file's place that has no file in it.
     ///

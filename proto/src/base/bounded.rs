@@ -291,7 +291,7 @@ mod tests {
             let json = crate::base::json::to_string(&BTreeMap::from([("text", text)])).unwrap();
             let read = crate::base::json::from_str::<BTreeMap<String, Text<1, 12>>>(&json, 100, 2).ok();
             let loaded = read.and_then(|texts| texts.get("text").map(ToString::to_string));
-            assert_eq!(loaded.as_deref(), Some(text).filter(|_| is_read), "{text:?}");
+            assert_eq!(loaded.as_deref(), is_read.then_some(text), "{text:?}");
             let taken = text.parse::<Text<1, 12>>().is_ok();
             assert_eq!(taken, text.is_ascii() && is_read || text == "plain é 😀", "{text:?}");
             let handed_in =

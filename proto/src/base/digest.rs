@@ -30,6 +30,12 @@ impl Digest {
         Self(Sha256::digest(bytes).into())
     }
 
+    /// Returns the SHA-256 of these parts, end to end.
+    #[must_use]
+    pub fn of_parts(parts: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Self {
+        Self(parts.into_iter().fold(Sha256::new(), Sha256::chain_update).finalize().into())
+    }
+
     /// Returns the next head of a hash chain: the SHA-256 of this value followed by `bytes`.
     #[must_use]
     pub fn next_in_chain(self, bytes: &[u8]) -> Self {
@@ -55,9 +61,9 @@ impl fmt::Display for Digest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // A full journal holds thousands of digests, so write the text in one go instead of formatting each byte.
         let mut text = [0; 64];
-        for (pair, byte) in text.chunks_exact_mut(2).zip(self.0) {
+        for (pair, byte) in text.as_chunks_mut::<2>().0.iter_mut().zip(self.0) {
             let digit = |value: u8| if value < 10 { b'0' + value } else { b'a' + value - 10 };
-            pair.copy_from_slice(&[digit(byte >> 4), digit(byte & 15)]);
+            *pair = [digit(byte >> 4), digit(byte & 15)];
         }
         f.write_str(std::str::from_utf8(&text).map_err(|_| fmt::Error)?)
     }
@@ -76,7 +82,7 @@ impl FromStr for Digest {
             return Err(BadDigest);
         }
         let mut out = [0; 32];
-        for (byte, pair) in out.iter_mut().zip(text.as_bytes().chunks_exact(2)) {
+        for (byte, pair) in out.iter_mut().zip(text.as_bytes().as_chunks::<2>().0) {
             let digits = std::str::from_utf8(pair).map_err(|_| BadDigest)?;
             *byte = u8::from_str_radix(digits, 16).map_err(|_| BadDigest)?;
         }

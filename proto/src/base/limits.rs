@@ -78,9 +78,9 @@ pub const PROGRESS_LIFETIME: Duration = Duration::from_secs(2 * 3600);
 /// Longest discovery window.
 pub const WINDOW_MAX: Duration = Duration::from_secs(60 * 60);
 
-/// Default limit of machines in the journal; the controller's settings can raise it.
+/// The lowest default limit of machines in the journal. A controller's own default grows with its host's memory.
 pub const MACHINES_DEFAULT: usize = 128;
-/// Default limit of tasks in the journal; the controller's settings can raise it.
+/// The lowest default limit of tasks in the journal.
 pub const TASKS_DEFAULT: usize = 256;
 /// Events kept in the journal. Older ones are dropped, and the hash chain continues.
 pub const EVENTS_MAX: usize = 2048;
@@ -170,14 +170,16 @@ pub const RELEASE_FILES_MAX: usize = 512;
 pub const RELEASE_FILE_MAX: u64 = 256 * 1024 * 1024;
 /// All files of an agent release: the same.
 pub const RELEASE_MAX: u64 = 512 * 1024 * 1024;
-/// A file that an order names: protects the memory of the node that downloads it, and the controller's disk.
-pub const ORDER_FILE_MAX: u64 = 64 * 1024 * 1024;
+/// The archive of an agent release: protects the memory of the node that downloads it.
+pub const RELEASE_ARCHIVE_MAX: u64 = 64 * 1024 * 1024;
+/// Any file that an order names, which fits the largest stack for the most nodes: protects the controller's disk.
+pub const ORDER_FILE_MAX: u64 = 320 * 1024 * 1024;
 /// Files in one revision of a stack.
-pub const STACK_FILES_MAX: usize = 1000;
+pub const STACK_FILES_MAX: usize = 10_000;
 /// Bytes of those files together: protects the memory of the node that unpacks them.
-pub const STACK_BYTES_MAX: usize = 16 * 1024 * 1024;
+pub const STACK_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// Directories in one revision of a stack.
-pub const STACK_DIRECTORIES_MAX: usize = 4000;
+pub const STACK_DIRECTORIES_MAX: usize = 10_000;
 /// Revisions of a stack that a node keeps, with the current one.
 pub const STACK_REVISIONS_MAX: usize = 5;
 /// Logins of one owner key that have an encryption key. A further one replaces the oldest.
@@ -189,7 +191,7 @@ pub const ORDER_READERS_MAX: usize = 2 * OWNERS_MAX;
 /// Bytes of a path in a stack.
 pub const STACK_PATH_MAX: usize = 512;
 /// Bytes of a stack's manifest, which fits the most files and directories with the longest paths.
-pub const STACK_MANIFEST_MAX: usize = 8 * 1024 * 1024;
+pub const STACK_MANIFEST_MAX: usize = 32 * 1024 * 1024;
 /// Seconds that an order may give a stack to become healthy.
 pub const STACK_TIMEOUT_SECONDS: std::ops::RangeInclusive<u32> = 10..=3600;
 /// Stacks on one node, including removed ones that still have data: protects the controller's memory from one node.
@@ -396,8 +398,10 @@ pub const RESULTS_CALL_MAX: usize = 160 * 1024;
 pub const RESULTS_PER_CALL_MAX: usize = 8;
 /// The usual lifetime of a restart. Short, because a node that returns the next day should not restart then.
 pub const RESTART_LIFETIME: Duration = Duration::from_secs(3600);
-/// Bytes of a script.
+/// Bytes of a script that an order contains, or that is saved by name.
 pub const SCRIPT_MAX: usize = 16 * 1024;
+/// Bytes of a script that an order names by its hash.
+pub const SCRIPT_FILE_MAX: usize = 1024 * 1024;
 /// Seconds that a script may run, if the node's policy allows that.
 pub const SCRIPT_SECONDS_MAX: u32 = 86_400;
 /// Seconds that a script may run unless the node's policy says otherwise.

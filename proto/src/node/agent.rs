@@ -115,6 +115,7 @@ pub fn supported_features() -> Features {
         FAULTS,
         LOG_SEARCH,
         WHOLE_OUTPUT,
+        crate::node::updates::PACKAGE_LIST,
     ]);
     let names: Vec<FeatureName> = words.filter_map(|word| word.parse().ok()).collect();
     Features::try_from(names).unwrap_or_default()

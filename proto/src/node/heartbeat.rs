@@ -21,7 +21,7 @@ use crate::base::time::UnixTime;
 use crate::checked_text;
 use crate::node::feature::Features;
 use crate::node::report::{Purpose, Report};
-use crate::node::updates::UpdateDetail;
+use crate::node::updates::{Package, UpdateDetail};
 use crate::node::usage::{DiskUsage, UsageDetail};
 use crate::orders::exchange::{NodeOutcome, OrdersReply, OrdersReport};
 
@@ -250,21 +250,6 @@ pub enum UpdateState {
     Installing,
     /// The last attempt failed.
     Failed,
-}
-
-/// One upgradable package.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
-#[serde(deny_unknown_fields, rename_all = "camelCase")]
-pub struct Package {
-    /// Its name.
-    pub name: Text<1, 100>,
-    /// The installed version.
-    pub current: Text<1, 100>,
-    /// The available version.
-    pub candidate: Text<1, 100>,
-    /// Whether it is a security update.
-    pub security: bool,
 }
 
 /// A checked heartbeat.

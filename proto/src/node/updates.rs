@@ -9,6 +9,21 @@ use crate::stacks::names::StackName;
 /// The name of a package or service, or a version.
 pub type PackageText = Text<1, 100>;
 
+/// One upgradable package.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct Package {
+    /// Its name.
+    pub name: PackageText,
+    /// The installed version.
+    pub current: PackageText,
+    /// The available version.
+    pub candidate: PackageText,
+    /// Whether it is a security update.
+    pub security: bool,
+}
+
 /// What the last check found beside the packages that would be upgraded.
 #[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,13 +82,20 @@ pub enum KeptBackReason {
     Dependencies,
 }
 
+/// The feature of an agent that accepts `from` in `check-updates`.
+pub const PACKAGE_LIST: &str = "package-list";
+/// Packages in one answer to `check-updates`.
+pub const PACKAGES_PER_ANSWER: usize = 250;
+
 /// Body of `check-updates`.
 #[serde_with::skip_serializing_none]
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct CheckUpdates {
     /// The stack whose images are checked, in place of the node's packages.
     pub stack: Option<StackName>,
+    /// Asks for the packages of the last check from this index on, and starts none. See [`PACKAGE_LIST`].
+    pub from: Option<u32>,
 }
 
 /// Answer to `check-updates`. What the check finds follows in a heartbeat, with a later `checkedAt`.
@@ -86,6 +108,8 @@ pub struct UpdateCheck {
     pub started: bool,
     /// The `checkedAt` before this request.
     pub checked_at: Option<UnixTime>,
+    /// With `from`: the next packages. Empty at the end of the list.
+    pub packages: Option<List<Package, PACKAGES_PER_ANSWER>>,
 }
 
 /// What `install-updates` changed, by dpkg's own records before and after.

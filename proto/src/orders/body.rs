@@ -102,7 +102,8 @@ pub enum MisleadingText {
 }
 
 /// A file that an order names, and that its nodes download from the controller.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, serde::Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct OrderFile {
     /// Its SHA-256.
     pub sha256: Digest,
@@ -124,7 +125,7 @@ pub trait OrderBody: Serialize + DeserializeOwned {
     const ONLY_REVOKES: bool = false;
     /// How long a job may wait to start, unless its owner chooses otherwise.
     const DEFAULT_LIFETIME: Duration = ORDER_LIFETIME_MAX;
-    /// Whether it names [`OrderBody::files`]. Its signer must have hashed those, so a passkey can never sign it.
+    /// Whether only its [`OrderBody::files`] say what it runs. Its signer must have hashed those, so a passkey can never sign it.
     const HAS_FILES: bool = false;
     /// Whether the ids in its head are those of nodes. If not, it is about a key that its signer must have made, so a
     /// passkey can never sign it.

@@ -50,7 +50,9 @@ pub use kinds::admit::Admit;
 pub use kinds::cancel::CancelOrder;
 pub use kinds::clone_decision::{CloneDecision, Decision};
 pub use kinds::dismiss::DismissNode;
-pub use kinds::exec::{BadScript, Exec, Interpreter, Script, parse_script_seconds};
+pub use kinds::exec::{
+    BadScript, Exec, Interpreter, OrderScript, Script, parse_script_seconds, quote_script, script_text,
+};
 pub use kinds::exec_stop::ExecStop;
 pub use kinds::install_runtime::InstallRuntime;
 pub use kinds::join_token::{JoinTokenOrder, JoinTokenTerms, RevokeJoinToken};

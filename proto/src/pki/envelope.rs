@@ -23,14 +23,14 @@ use crate::base::bounded::List;
 use crate::base::digest::Digest;
 use crate::base::ids::NodeId;
 use crate::base::json;
-use crate::base::limits::{ENCRYPTION_KEYS_MAX, JSON_DEPTH_MAX, ORDER_NODES_MAX};
+use crate::base::limits::{ENCRYPTION_KEYS_MAX, JSON_DEPTH_MAX, MACHINES_MAX};
 use crate::pki::key::{NodePublicKey, PrivateKey};
 use crate::pki::sealed::SealedSecret;
 
 const TAG: &str = "lucia-envelope-v1\n";
 /// Hides the length of a password.
 const PADDING: usize = 1024;
-const RECIPIENTS_MAX: usize = ORDER_NODES_MAX + ENCRYPTION_KEYS_MAX;
+const RECIPIENTS_MAX: usize = MACHINES_MAX + ENCRYPTION_KEYS_MAX;
 /// Bytes that each recipient adds, at most.
 pub const BYTES_PER_RECIPIENT: usize = 256;
 /// Bytes that an envelope adds apart from its recipients, at most.
@@ -45,7 +45,7 @@ pub enum EnvelopeError {
     )]
     WrongKey(NodeId),
     /// There is no recipient, or there are too many.
-    #[error("files are encrypted for 1 to {ORDER_NODES_MAX} nodes at a time")]
+    #[error("files are encrypted for 1 to {MACHINES_MAX} nodes at a time")]
     RecipientCount,
     /// The cryptography library refused.
     #[error("cannot encrypt the files; this is a bug, please report it")]
@@ -102,13 +102,13 @@ struct SealedKey {
     key: SealedSecret,
 }
 
-/// Encrypts `contents` for the recipients. It opens only for the same `purpose`. `seed` must be 32 fresh random bytes.
+/// Encrypts `contents`, end to end, for the recipients. It opens only for the same `purpose`. `seed` must be 32 fresh random bytes.
 ///
 /// # Errors
 /// [`EnvelopeError::RecipientCount`], [`EnvelopeError::Encrypt`].
 pub fn seal(
     purpose: &str,
-    contents: &[u8],
+    contents: &[impl AsRef<[u8]>],
     recipients: &[Recipient],
     seed: &Zeroizing<[u8; 32]>,
 ) -> Result<Vec<u8>, EnvelopeError> {
@@ -117,7 +117,8 @@ pub fn seal(
     }
     let info = format!("{TAG}{purpose}");
     // The key depends on all that it protects, so even a reused seed never reuses the nonce.
-    let key = derive_key(seed, Digest::of(info.as_bytes()).next_in_chain(contents).as_bytes());
+    let (info_sha256, parts) = (Digest::of(info.as_bytes()), contents.iter().map(AsRef::as_ref));
+    let key = derive_key(seed, Digest::of_parts([&info_sha256.as_bytes()[..]].into_iter().chain(parts)).as_bytes());
     let seal_key = |Recipient(public): &Recipient| {
         let ephemeral = derive_key(&derive_key(seed, key.as_slice()), public.der());
         let sealed = SealedSecret::seal_with_info(key.as_slice(), public, info.as_bytes(), &ephemeral).ok()?;
@@ -126,7 +127,7 @@ pub fn seal(
     let build = || {
         let keys = recipients.iter().map(seal_key).collect::<Option<_>>()?;
         let header = json::to_string(&Header { key_sha256: Digest::of(key.as_slice()), keys }).ok()?;
-        Some([TAG.as_bytes(), header.as_bytes(), b"\n", &encrypt(contents, key.as_slice(), info.as_bytes())?].concat())
+        encrypt(format!("{TAG}{header}\n").as_bytes(), contents, key.as_slice(), info.as_bytes())
     };
     build().ok_or(EnvelopeError::Encrypt)
 }
@@ -177,15 +178,20 @@ fn cipher(key: &[u8]) -> Option<(LessSafeKey, Nonce)> {
     Some((LessSafeKey::new(UnboundKey::new(&AES_256_GCM, key).ok()?), Nonce::assume_unique_for_key([0; 12])))
 }
 
-fn encrypt(contents: &[u8], key: &[u8], associated_data: &[u8]) -> Option<Vec<u8>> {
-    let padded_size = (4 + contents.len()).next_multiple_of(PADDING);
+/// Returns `head` followed by the ciphertext.
+fn encrypt(head: &[u8], contents: &[impl AsRef<[u8]>], key: &[u8], associated_data: &[u8]) -> Option<Vec<u8>> {
+    let size: usize = contents.iter().map(|part| part.as_ref().len()).sum();
+    let padded_end = head.len() + (4 + size).next_multiple_of(PADDING);
     // A buffer that grew would leave plain text behind.
-    let mut buffer = Zeroizing::new(Vec::with_capacity(padded_size + AES_256_GCM.tag_len()));
-    buffer.extend(u32::try_from(contents.len()).ok()?.to_be_bytes());
-    buffer.extend_from_slice(contents);
-    buffer.resize(padded_size, 0);
+    let mut buffer = Zeroizing::new(Vec::with_capacity(padded_end + AES_256_GCM.tag_len()));
+    buffer.extend_from_slice(head);
+    buffer.extend(u32::try_from(size).ok()?.to_be_bytes());
+    contents.iter().for_each(|part| buffer.extend_from_slice(part.as_ref()));
+    buffer.resize(padded_end, 0);
     let (cipher, nonce) = cipher(key)?;
-    cipher.seal_in_place_append_tag(nonce, Aad::from(associated_data), &mut *buffer).ok()?;
+    let tag =
+        cipher.seal_in_place_separate_tag(nonce, Aad::from(associated_data), buffer.get_mut(head.len()..)?).ok()?;
+    buffer.extend_from_slice(tag.as_ref());
     Some(std::mem::take(&mut buffer))
 }
 
@@ -198,12 +204,22 @@ pub(crate) fn decrypt(
 ) -> Option<Vec<Zeroizing<Vec<u8>>>> {
     let ((cipher, nonce), mut buffer) = (cipher(key)?, Zeroizing::new(ciphertext.to_vec()));
     let mut rest: &[u8] = cipher.open_in_place(nonce, Aad::from(associated_data), &mut buffer).ok()?;
+    let size = rest.len();
     let mut take_part = || {
-        let length = u32::from_be_bytes(rest.split_off(..4)?.try_into().ok()?);
-        Some(rest.split_off(..usize::try_from(length).ok()?)?.to_vec().into())
+        let length = usize::try_from(u32::from_be_bytes(rest.split_off(..4)?.try_into().ok()?)).ok()?;
+        let start = size - rest.len();
+        rest.split_off(..length).map(|_| start..start + length)
     };
-    let parts: Option<Vec<_>> = (0..count).map(|_| take_part()).collect();
-    parts.filter(|_| rest.len() < PADDING && rest.iter().all(|byte| *byte == 0))
+    let ranges: Option<Vec<_>> = (0..count).map(|_| take_part()).collect();
+    let ranges = ranges.filter(|_| rest.len() < PADDING && rest.iter().all(|byte| *byte == 0))?;
+    let (last, others) = ranges.split_last()?;
+    let copy = |range: &std::ops::Range<usize>| Some(buffer.get(range.clone())?.to_vec().into());
+    let mut parts: Vec<_> = others.iter().map(copy).collect::<Option<_>>()?;
+    // The last part stays in the buffer, since it may be a whole stack.
+    buffer.truncate(last.end);
+    buffer.drain(..last.start);
+    parts.push(buffer);
+    Some(parts)
 }
 
 #[cfg(test)]
@@ -215,7 +231,7 @@ mod tests {
 
     fn sealed(contents: &str, seed: u8) -> Vec<u8> {
         let recipients = [1, 2].map(|number| Recipient::of_own_key(&key(number)));
-        seal("test", contents.as_bytes(), &recipients, &Zeroizing::new([seed; 32])).unwrap()
+        seal("test", &[contents], &recipients, &Zeroizing::new([seed; 32])).unwrap()
     }
 
     fn parts(envelope: &[u8]) -> (Header, &[u8]) {
@@ -233,7 +249,7 @@ mod tests {
         assert_eq!(open("other", &envelope, &key(1)), Err(EnvelopeError::Decrypt));
         assert!((0..envelope.len()).all(|length| open("test", &envelope[..length], &key(1)).is_err()));
         assert!(envelope.len() <= 8 + OVERHEAD + 2 * BYTES_PER_RECIPIENT);
-        assert_eq!(seal("test", b"", &[], &[1; 32].into()), Err(EnvelopeError::RecipientCount));
+        assert_eq!(seal("test", &[b""], &[], &[1; 32].into()), Err(EnvelopeError::RecipientCount));
     }
 
     #[test]

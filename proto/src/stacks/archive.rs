@@ -1,5 +1,5 @@
 //! A revision as the one file that an order names by its hash: an [`envelope`] with the purpose `stack NAME`, around
-//! [`StackFiles::to_bytes`].
+//! [`StackFiles::to_parts`].
 
 mod v1;
 
@@ -41,7 +41,7 @@ pub fn pack(
     recipients: &[Recipient],
     seed: &Zeroizing<[u8; 32]>,
 ) -> Result<Vec<u8>, EnvelopeError> {
-    envelope::seal(&purpose(name), &files.to_bytes(), recipients, seed)
+    envelope::seal(&purpose(name), &files.to_parts(), recipients, seed)
 }
 
 /// An archive that has the signed hash.
@@ -66,7 +66,7 @@ impl<'a> StackArchive<'a> {
             Some(old) => old.unpack(key).map_err(StackArchiveError::Envelope),
             None => {
                 let contents = envelope::open(&purpose(name), self.0, key).map_err(StackArchiveError::Envelope)?;
-                Ok(StackFiles::from_bytes(&contents)?)
+                Ok(StackFiles::from_bytes(&super::files::wiped_on_drop(contents))?)
             }
         }
     }

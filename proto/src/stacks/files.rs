@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use zeroize::Zeroizing;
@@ -22,11 +23,17 @@ const FILE_MODE_BITS: u32 = 0o777;
 /// Those of a directory's, which include the sticky and the setgid bit.
 pub const DIRECTORY_MODE_BITS: u32 = 0o3777;
 
+/// Returns bytes that can be shared without a copy, and are overwritten when their last user is dropped.
+#[must_use]
+pub fn wiped_on_drop(bytes: impl Into<Zeroizing<Vec<u8>>>) -> Bytes {
+    Bytes::from_owner(bytes.into())
+}
+
 /// One file of a stack.
 #[derive(Clone, PartialEq, Eq)]
 pub struct StackFile {
-    /// Its contents.
-    pub bytes: Zeroizing<Vec<u8>>,
+    /// Its contents, from [`wiped_on_drop`].
+    pub bytes: Bytes,
     /// Its permissions.
     pub mode: u32,
     /// Whether a diff leaves out its contents, and an adopted directory hides it from other users.
@@ -39,7 +46,7 @@ impl StackFile {
     #[must_use]
     pub fn new(path: &StackPath, bytes: Vec<u8>, mode: u32) -> Self {
         let is_secret = is_secret_path(path) || has_private_key(&bytes);
-        Self { bytes: Zeroizing::new(bytes), mode: mode & FILE_MODE_BITS, is_secret }
+        Self { bytes: wiped_on_drop(bytes), mode: mode & FILE_MODE_BITS, is_secret }
     }
 }
 
@@ -62,10 +69,10 @@ fn is_secret_path(path: &StackPath) -> bool {
 /// Finds a key anywhere, since one may follow a certificate, or be a string in JSON or YAML.
 fn has_private_key(bytes: &[u8]) -> bool {
     let endings: [&[u8]; 2] = [b"PRIVATE KEY-----", b"PRIVATE KEY BLOCK-----"];
-    endings.into_iter().any(|ending| bytes.windows(ending.len()).any(|window| window == ending))
+    endings.into_iter().any(|ending| memchr::memmem::find(bytes, ending).is_some())
 }
 
-/// The files of one revision: at most 1,000 files and 16 MiB, which can all exist in one directory.
+/// The files of one revision: at most 10,000 files and 256 MiB, which can all exist in one directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StackFiles {
     files: BTreeMap<StackPath, StackFile>,
@@ -183,7 +190,7 @@ impl StackFiles {
 
     /// Returns one line of JSON, `{files: [{path, mode, size, secret}], directories, options}`, and the files end to end.
     #[must_use]
-    pub fn to_bytes(&self) -> Zeroizing<Vec<u8>> {
+    pub fn to_parts(&self) -> Vec<Bytes> {
         let listed = |(path, file): (&StackPath, &StackFile)| ListedFile {
             path: path.clone(),
             mode: file.mode,
@@ -193,21 +200,21 @@ impl StackFiles {
         let (files, directories) = (self.iter().map(listed).collect(), self.directories.clone());
         let line =
             json::to_string(&StackManifest { files, directories, options: self.options.clone() }).unwrap_or_default();
-        let contents = self.values().map(|file| file.bytes.as_slice());
-        Vec::from_iter([line.as_bytes(), b"\n"].into_iter().chain(contents)).concat().into()
+        let contents = self.values().map(|file| file.bytes.clone());
+        [Bytes::from(line), Bytes::from_static(b"\n")].into_iter().chain(contents).collect()
     }
 
-    /// Undoes [`Self::to_bytes`].
+    /// Undoes [`Self::to_parts`].
     ///
     /// # Errors
     /// See [`BadStackFiles`].
-    pub fn from_bytes(bytes: &[u8]) -> Result<Self, BadStackFiles> {
+    pub fn from_bytes(bytes: &Bytes) -> Result<Self, BadStackFiles> {
         let (line, mut rest) = split_line(bytes).ok_or(BadStackFiles::Format)?;
         // The parser's message could quote a path.
         let StackManifest { files, directories, options } =
             json::from_slice(line, STACK_MANIFEST_MAX, JSON_DEPTH_MAX).map_err(|_| BadStackFiles::Format)?;
         let take = |ListedFile { path, mode, size, secret }| {
-            let bytes = rest.split_off(..size).filter(|_| mode <= FILE_MODE_BITS)?.to_vec().into();
+            let bytes = bytes.slice_ref(rest.split_off(..size).filter(|_| mode <= FILE_MODE_BITS)?);
             Some((path, StackFile { bytes, mode, is_secret: secret }))
         };
         let files: Option<Vec<_>> = files.into_iter().map(take).collect();
@@ -256,10 +263,10 @@ mod tests {
     #[test]
     fn revision_is_bounded_and_fits_one_directory() {
         let many = |count: usize| StackFiles::new((0..count).map(|number| entry(&number.to_string(), b"")));
-        assert_eq!(many(1000).unwrap().len(), 1000);
-        assert_eq!(many(1001), Err(BadStackFiles::TooMany));
+        assert_eq!(many(10_000).unwrap().len(), 10_000);
+        assert_eq!(many(10_001), Err(BadStackFiles::TooMany));
         let large = |rest: &[u8]| {
-            let bytes = Zeroizing::new(vec![0; (16 << 20) - 1]);
+            let bytes = Bytes::from(vec![0; (256 << 20) - 1]);
             let file = StackFile { bytes, mode: 0o644, is_secret: true };
             StackFiles::new([("a".parse().unwrap(), file), entry("b", rest)])
         };

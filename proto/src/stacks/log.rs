@@ -35,7 +35,7 @@ impl EncryptedLog {
     #[must_use]
     pub fn seal(log: &[u8], readers: &[Recipient], seed: &Zeroizing<[u8; 32]>) -> Option<Self> {
         let envelope =
-            envelope::seal(PURPOSE, log.get(log.len().saturating_sub(LOG_TAIL_MAX)..)?, readers, seed).ok()?;
+            envelope::seal(PURPOSE, &[log.get(log.len().saturating_sub(LOG_TAIL_MAX)..)?], readers, seed).ok()?;
         Some(Self { envelope: Some(Base64::truncated(&envelope)), key: None, ciphertext: None })
     }
 

@@ -164,7 +164,7 @@ pub(super) fn body(kind: OrderKind, node: &TestNode, now: UnixTime, ssh_key: &st
             let script = Script::new(b"echo ran >>/etc/ran").unwrap();
             Body::Exec(Exec {
                 interpreter: Interpreter::Sh,
-                script,
+                script: script.into(),
                 timeout_seconds: 60,
                 memory_mib: None,
                 account: None,

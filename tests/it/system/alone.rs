@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use lucia_tests::cgroup::MemoryCgroup;
 use lucia_tests::generated_fleet;
-use lucia_tests::load::{PartialRequest, flood_with_strangers, peak_memory, start_limited, unit_limit};
+use lucia_tests::load::{PartialRequest, SMALLEST_MEMORY, flood_with_strangers, peak_memory, start_limited};
 use lucia_tests::programs::{CONTROLLER_NAME, Site};
 use lucia_tests::sim::{Dialer, SimNode};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
@@ -44,7 +44,7 @@ async fn run_node(mut node: SimNode, number: u32, end: Instant) -> (SimNode, u32
 async fn body_flood_stays_within_memory_limit() {
     // Bodies are the smallest part of the unit's memory budget, so a quarter must be enough. If they accumulated
     // without bound, even a slow machine would exceed that within seconds.
-    let limit = unit_limit().unwrap() / 4;
+    let limit = SMALLEST_MEMORY / 4;
     let bin = programs_dir();
     let cgroup = MemoryCgroup::new("flood", limit).unwrap();
     let (_, most) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();

@@ -125,7 +125,7 @@ impl World {
         let script = Script::new(b"true").unwrap();
         let body = Body::Exec(Exec {
             interpreter: Interpreter::Sh,
-            script,
+            script: script.into(),
             timeout_seconds: seconds + 1,
             memory_mib: None,
             account: None,

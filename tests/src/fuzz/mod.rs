@@ -5,13 +5,6 @@
 //! compared. Where a signature or hash would keep the fuzzer from the code behind it, the target repairs it, as an
 //! attacker with the key would.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::panic,
-    clippy::indexing_slicing,
-    reason = "a target says what it found by panicking"
-)]
-
 mod audit;
 mod bundle;
 mod chain;

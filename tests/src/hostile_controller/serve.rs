@@ -17,9 +17,9 @@ use lucia_proto::base::time::UnixTime;
 use lucia_proto::calls::Endpoint;
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
+use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use tokio_rustls::rustls::{ServerConfig, crypto};
 
 use super::{Reply, ReplyAction, Tape, Trick, TrickInput};
 use crate::sim::{Dialer, Failure};
@@ -85,7 +85,7 @@ pub async fn serve(certificate_pem: &str, key_pem: &str, behind: Dialer) -> Resu
 pub(super) fn acceptor(certificate_pem: &str, key_pem: &str) -> Result<TlsAcceptor, Failure> {
     let chain = CertificateDer::pem_slice_iter(certificate_pem.as_bytes()).collect::<Result<Vec<_>, _>>()?;
     let key = PrivateKeyDer::from_pem_slice(key_pem.as_bytes())?;
-    let mut config = ServerConfig::builder_with_provider(Arc::new(crypto::ring::default_provider()))
+    let mut config = ServerConfig::builder_with_provider(lucia_daemon::tls::crypto_provider())
         .with_safe_default_protocol_versions()?
         .with_no_client_auth()
         .with_single_cert(chain, key)?;

@@ -38,7 +38,7 @@ impl ScriptedEndpoint {
     async fn start(issuer: &Credential, name: &str) -> Self {
         let server = issuer.sign(&CertificateParams::new([name.to_owned()]).unwrap());
         let certificate = CertificateDer::from_pem_slice(server.certificate.as_bytes()).unwrap();
-        let config = ServerConfig::builder_with_provider(rustls::crypto::ring::default_provider().into());
+        let config = ServerConfig::builder_with_provider(lucia_daemon::tls::crypto_provider());
         let config = config.with_protocol_versions(&[&rustls::version::TLS12]).unwrap().with_no_client_auth();
         let config =
             config.with_single_cert(vec![certificate], PrivateKeyDer::from_pem_slice(server.key.as_bytes()).unwrap());

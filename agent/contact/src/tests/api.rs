@@ -59,7 +59,7 @@ impl Caller {
         let lucia_daemon::tls::PeerTrust::Certificates(roots, _) = parse_ca_certificates(&self.pinned_ca)? else {
             panic!("not a CA")
         };
-        let config = ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into())
+        let config = ClientConfig::builder_with_provider(lucia_daemon::tls::crypto_provider())
             .with_protocol_versions(&[self.version])?
             .with_root_certificates(roots)
             .with_client_auth_cert(chain, PrivateKeyDer::from_pem_slice(self.credential.key.as_bytes())?)?;

@@ -55,7 +55,7 @@ impl Ca {
         let certificate: &rcgen::Certificate = self.0.as_ref();
         let mut roots = RootCertStore::empty();
         roots.add(certificate.der().clone()).unwrap();
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = lucia_daemon::tls::crypto_provider();
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build().unwrap();
         self.server_config(CertificateParams::new(vec![name.to_owned()]).unwrap(), Some(verifier))
     }
@@ -63,7 +63,7 @@ impl Ca {
     fn server_config(&self, params: CertificateParams, verifier: Option<Arc<dyn ClientCertVerifier>>) -> ServerConfig {
         let key = KeyPair::generate().unwrap();
         let chain = vec![params.signed_by(&key, &self.0).unwrap().der().clone()];
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = lucia_daemon::tls::crypto_provider();
         let config = ServerConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13, &TLS12]).unwrap();
         let key = PrivateKeyDer::try_from(key.serialize_der()).unwrap();
         let config = match verifier {
@@ -140,7 +140,7 @@ async fn revoked_ca_is_rejected_even_on_an_open_connection() {
         let (key, mut leaf) = (KeyPair::generate().unwrap(), CertificateParams::new(vec![NAME.to_owned()]).unwrap());
         leaf.distinguished_name.push(DnType::CommonName, NAME);
         let chain = vec![leaf.signed_by(&key, &issuing).unwrap().der().clone(), issuing.der().clone()];
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = lucia_daemon::tls::crypto_provider();
         let server = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
         let server = server.with_no_client_auth().with_single_cert(chain, key.serialize_der().try_into().unwrap());
         let (port, _) =

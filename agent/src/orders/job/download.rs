@@ -2,8 +2,11 @@
 
 use std::sync::Arc;
 
+use lucia_daemon::backoff::Backoff;
 use lucia_daemon::clock::SystemClock;
 use lucia_daemon::failure::Failure;
+use lucia_daemon::random;
+use lucia_proto::orders::{OrderFile, OrderId};
 
 use crate::client::Client;
 use crate::client::clock::ServerClock;
@@ -21,4 +24,16 @@ pub(in crate::orders) fn connect(root: &Root, state: &StateDir) -> Result<(Clien
     let client =
         Client::new(transport, Arc::new(key::load(state)?), Arc::new(SystemClock), Arc::new(ServerClock::new()));
     Ok((client, String::from_utf8(certificate)?))
+}
+
+/// Returns a file that the order names, with its signed size and hash.
+pub(in crate::orders) async fn download(
+    root: &Root,
+    state: &StateDir,
+    order: OrderId,
+    file: OrderFile,
+) -> Result<Vec<u8>, Failure> {
+    let ((mut client, certificate), backoff) =
+        (connect(root, state)?, Backoff::new(u64::from_be_bytes(*random::bytes()?)));
+    Ok(client.download(order, file, &certificate, backoff).await?)
 }

@@ -3,10 +3,13 @@
 
 use std::time::Duration;
 
+use crate::orders::record::issue_time;
 use lucia_daemon::clock::{SystemClock, shortened_for_tests};
 use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_proto::base::time::Clock as _;
+use lucia_proto::orders::OrderKind;
 use lucia_proto::orders::{Actor, OrderId};
+use lucia_proto::owners::policy::Rule;
 use lucia_proto::pki::bundle::SignedBundle;
 
 use super::process::JobProcess;
@@ -52,6 +55,22 @@ pub(in crate::orders) async fn wait_for_recent_heartbeat(
         tokio::time::sleep(HEARTBEAT_POLL).await;
     }
     check(process).await
+}
+
+/// While the daemon is down, root can change the policy or the node's key, and a signer can be removed unnoticed.
+pub(in crate::orders) async fn require_still_ordered(
+    process: &mut JobProcess,
+    state: &StateDir,
+    kind: OrderKind,
+) -> Result<(), Failure> {
+    let order = process.job.order;
+    if !process.is_committed() {
+        wait_for_recent_heartbeat(process, async |process| require_authorized(&process.root, state, order)).await?;
+    }
+    if policy::read(&process.root).rules.effective_rule(kind) == Rule::Forbid {
+        return Err(Failure::new(format!("the node's policy now forbids {}", kind.as_str())));
+    }
+    issue_time(state, order).map(drop)
 }
 
 fn has_recent_heartbeat(root: &Root, age_max: Duration, since_boot: Duration) -> bool {

@@ -91,7 +91,7 @@ async fn controller_can_neither_add_a_name_nor_delete_one() {
             _ => (0..random_below(5)).map(|_| random_report(random_below(4), START)).collect(),
         };
         let is_up = round % 9 != 8;
-        let fleet = tracker.update(&names, Some(&snapshot(&nodes, START, START)).filter(|_| is_up), START);
+        let fleet = tracker.update(&names, is_up.then_some(&snapshot(&nodes, START, START)), START);
         pass(&mut dns, &fleet, &mut claims[0]).await;
         pass(&mut dhcp, &fleet, &mut claims[1]).await;
         let mut found: Vec<_> = dns.records.iter().map(|record| record.name.as_str()).collect();

@@ -177,7 +177,8 @@ async fn https_goes_through_the_proxy_unless_it_is_excepted() {
     ] {
         let settings = format!("[alerts.it]\nslack = '{}'\n{}", server.url.replace("127.0.0.1", host), pin(&peers));
         let peer = parse_settings(&settings).receivers.pop_first().unwrap().1.peer;
-        let mut http = HttpPeer::with_proxies(peer, &Matcher::builder().https(proxy_url).no(no_proxy).build());
+        let mut http =
+            HttpPeer::with_proxies(peer, &Matcher::builder().https(proxy_url).no(no_proxy).build_strict().unwrap());
         match (http.send(http.request(Method::GET, ""), Vec::new(), 1024).await, error) {
             (Ok(response), None) => assert_eq!(response.status(), 404),
             (Err(found), Some(part)) => {

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use crate::release::LocalFile;
 use clap::{Arg, Args};
 use lucia_people::api::calls::PeopleCall;
 use lucia_people::api::jobs::ProgressView;
@@ -11,12 +12,13 @@ use lucia_people::api::scripts::{ScriptName, ScriptView};
 use lucia_people::api::waves::{RolloutView, WaveState};
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::limits::SCRIPT_FILE_MAX;
 use lucia_proto::base::limits::{ORDER_LIFETIME_MAX, SCRIPT_MEMORY_MIB};
 use lucia_proto::base::names::BadAccountName;
 use lucia_proto::base::text::{escape, pluralize};
 use lucia_proto::orders::{
-    BadServiceName, Body, Draft, Exec, ExecStop, Interpreter, OrderBody as _, OrderCode, OrderId, OrderKind, Restart,
-    RestartService, Script, ServiceName, parse_script_seconds,
+    BadServiceName, Body, Draft, Exec, ExecStop, Interpreter, OrderBody as _, OrderCode, OrderId, OrderKind,
+    OrderScript, Restart, RestartService, Script, ServiceName, parse_script_seconds, script_text,
 };
 use lucia_proto::pki::key::VerificationCode;
 use serde::Serialize;
@@ -93,7 +95,7 @@ Exit codes:
     mut_arg("all", |all| all.conflicts_with("node")),
     mut_arg("raw", |raw| raw.conflicts_with_all(["all", "label", "no_wait"])),
     mut_arg("nodes", |nodes| nodes.value_name("NODES FILE").help(
-        "The nodes, separated by commas. Then the script's file, or - for standard input, of at most 16 KiB"
+        "The nodes, separated by commas. Then the script's file, or - for standard input, of at most 1 MiB"
     ))
 )]
 pub(crate) struct ExecArgs {
@@ -163,16 +165,26 @@ async fn submit_script(session: &Session, args: &ExecArgs) -> Result<Draft, Fail
             warning = format!("The saved script {name} {news} on this computer. Read it above.");
             unconfirmed = Some((name.clone(), version));
         }
-        saved.script
+        saved.script.as_str().to_owned()
     } else if let Some(file) = &options.script_file {
         if file != Path::new("-") && matches!(file.try_exists(), Ok(false)) {
             return Err(JobOrderError::NoScriptFile(file.display().to_string()).into());
         }
-        scripts::read_script(file)?
+        scripts::read_script(file, SCRIPT_FILE_MAX)?
     } else {
-        Script::new(source.command.as_deref().unwrap_or_default().as_bytes()).map_err(ScriptError::Invalid)?
+        let command = source.command.as_deref().unwrap_or_default();
+        script_text(command.as_bytes(), SCRIPT_FILE_MAX).map_err(ScriptError::Invalid)?.to_owned()
     };
     let interpreter = scripts::choose_interpreter(&script, interpreter)?;
+    let script = Script::new(script.as_bytes()).map_or_else(
+        |_| {
+            let file = LocalFile::new("the script".to_owned(), script.into_bytes());
+            let named = OrderScript::File(file.listed);
+            me.accept_revision(file);
+            named
+        },
+        OrderScript::Inline,
+    );
     let body = Exec { interpreter, script, timeout_seconds: args.timeout, memory_mib: args.memory, account };
     let draft = submit_job(session, me, options, &Body::Exec(body), &warning).await?;
     if unconfirmed.is_some() {

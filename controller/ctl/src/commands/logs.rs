@@ -10,9 +10,7 @@ use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::UnitName;
 use lucia_proto::base::text::{escape, escape_log_line, parse_duration};
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::node::logs::{
-    BadLogSource, LOG_LINES_MAX, LineCount, LogLine, LogPriority, LogSource, Logs, SearchText,
-};
+use lucia_proto::node::logs::{BadLogSource, LOG_LINES_MAX, LogLine, LogPriority, LogSource, Logs, SearchText};
 use lucia_proto::node::queries::QueryKind;
 use lucia_proto::node::services::{Services, UnitList};
 use tokio::time::{Instant, sleep};
@@ -101,11 +99,7 @@ impl LogsArgs {
     }
 }
 
-pub(super) fn parse_line_count(text: &str) -> Result<LineCount, &'static str> {
-    text.parse::<usize>().ok().and_then(|count| count.try_into().ok()).ok_or("expected 1 to 5000")
-}
-
-fn parse_wanted_lines(text: &str) -> Result<usize, &'static str> {
+pub(super) fn parse_wanted_lines(text: &str) -> Result<usize, &'static str> {
     let count = if text == "all" { Some(ALL_LINES) } else { text.parse().ok() };
     count.filter(|count| *count > 0).ok_or("expected a number from 1, or all")
 }

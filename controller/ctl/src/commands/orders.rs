@@ -183,8 +183,12 @@ async fn offer_next_draft(
     drafts.retain(|line| line.state == DraftState::Drafted && !line.signers.contains(me.id()));
     // The command that drafted such an order is uploading its files, and signs it afterwards.
     let has_files = |line: &DraftLine| {
-        let verb = line.about.as_ref().and_then(|about| about.as_str().split(' ').next());
-        line.kind.has_files() && (line.kind != OrderKind::Stack || matches!(verb, Some("deploy" | "check")))
+        let mut words = line.about.iter().flat_map(|about| about.as_str().split(' '));
+        match line.kind {
+            OrderKind::Stack => matches!(words.next(), Some("deploy" | "check")),
+            OrderKind::Exec => words.nth(2) == Some("file"),
+            kind => kind.has_files(),
+        }
     };
     drafts.retain(|line| !(has_files(line) && line.owner == *me.id() && line.signers.is_empty()));
     put_first_waves_last(&mut drafts);
@@ -285,6 +289,7 @@ async fn review_and_sign_order(
     let roster = &trust.roster;
     sign::check_signable(&draft, roster, now())?;
     review::review_draft(client, me, &draft, sign::is_signed_with_an_owner_key(&view, roster)).await?;
+    crate::orders::script_file::review_script_file(client, me, &draft).await?;
     if draft.head().kind.is_job()
         && let Some((rules, waves)) = rollout::fetch_unsigned_waves(client, me, code, &view.draft).await?
         && waves.iter().any(|wave| wave.draft != view.draft)

@@ -155,6 +155,7 @@ async fn submit_retry(session: &Session, args: &RetryArgs) -> Result<Draft, Fail
     if !read.head().kind.can_retry() {
         return Err(RetryError::NotAJob(code).into());
     }
+    crate::orders::script_file::review_script_file(client, me, &read).await?;
     me.check_files(&read)?;
     let roster = &trust::require_signing_permission(client, me, &[read.head().kind]).await?.roster;
     let (rollout, orders) = if let Some(found) = rollout::fetch_waves(client, me, &code, &view.draft, |_| true).await? {

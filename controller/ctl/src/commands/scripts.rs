@@ -9,7 +9,7 @@ use lucia_people::text::display;
 use lucia_people::text::table::{Screen, plain_cell, render_table_or_message};
 use lucia_proto::base::limits::SCRIPT_MAX;
 use lucia_proto::base::text::{escape, format_bytes};
-use lucia_proto::orders::{BadScript, Interpreter, MisleadingText, Script, quote_lines};
+use lucia_proto::orders::{BadScript, Interpreter, MisleadingText, Script, quote_lines, script_text};
 
 use crate::input;
 use crate::orders::confirmed::Confirmations;
@@ -78,8 +78,8 @@ pub(super) async fn run_script_command(session: &Session, args: ScriptVerb) -> R
     let (client, out) = (&session.client, session.out);
     match args {
         ScriptVerb::Save { name, file, interpreter, force } => {
-            let script = read_script(&file)?;
-            let interpreter = choose_interpreter(&script, interpreter)?;
+            let script = Script::new(read_script(&file, SCRIPT_MAX)?.as_bytes()).map_err(ScriptError::Invalid)?;
+            let interpreter = choose_interpreter(script.as_str(), interpreter)?;
             let seen = client.identity().filter(|_| !force).map(|me| {
                 let known = Confirmations::load(me).unwrap_or_default().scripts.remove(&name);
                 known.map(|(interpreter, sha256)| SeenScript::new(interpreter, sha256)).unwrap_or_default()
@@ -131,11 +131,11 @@ fn script_table(view: &ScriptsView, screen: Screen) -> String {
     render_table_or_message(&["NAME", "INTERPRETER", "SIZE", "SAVED", "BY", "SHA-256"], rows, empty, screen)
 }
 
-/// Reads a script from a file, or from standard input for `-`.
-pub(super) fn read_script(file: &Path) -> Result<Script, Failure> {
+/// Reads a script of at most `max_bytes` from a file, or from standard input for `-`.
+pub(super) fn read_script(file: &Path, max_bytes: usize) -> Result<String, Failure> {
     // Read one extra byte, so that an oversized script is rejected rather than truncated.
-    let text = input::read_file_or_stdin(file, SCRIPT_MAX + 1, "the script")?;
-    Ok(Script::new(text.as_bytes()).map_err(ScriptError::Invalid)?)
+    let text = input::read_file_or_stdin(file, max_bytes + 1, "the script")?;
+    Ok(script_text(text.as_bytes(), max_bytes).map_err(ScriptError::Invalid)?.to_owned())
 }
 
 pub(super) fn parse_interpreter(text: &str) -> Result<Interpreter, &'static str> {
@@ -143,15 +143,15 @@ pub(super) fn parse_interpreter(text: &str) -> Result<Interpreter, &'static str>
 }
 
 /// Returns the interpreter that was requested, or else that of the `#!` line. Refuses a script that it would misread.
-pub(super) fn choose_interpreter(script: &Script, requested: Option<Interpreter>) -> Result<Interpreter, ScriptError> {
+pub(super) fn choose_interpreter(script: &str, requested: Option<Interpreter>) -> Result<Interpreter, ScriptError> {
     let interpreter = requested.map_or_else(|| shebang_interpreter(script), Ok)?;
-    script.check_readable_by(interpreter).map(|()| interpreter).map_err(ScriptError::Misleading)
+    interpreter.check_reads_as_shown(script).map(|()| interpreter).map_err(ScriptError::Misleading)
 }
 
 /// Returns the interpreter from the `#!` line. Options are rejected: silently dropping `-e` would change what the
 /// script does.
-fn shebang_interpreter(script: &Script) -> Result<Interpreter, ScriptError> {
-    let Some(line) = script.as_str().lines().next().and_then(|line| line.strip_prefix("#!")) else {
+fn shebang_interpreter(script: &str) -> Result<Interpreter, ScriptError> {
+    let Some(line) = script.lines().next().and_then(|line| line.strip_prefix("#!")) else {
         return Ok(Interpreter::Sh);
     };
     let words: Vec<&str> = line.split_whitespace().filter_map(|word| word.rsplit('/').next()).collect();

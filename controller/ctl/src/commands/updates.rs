@@ -22,6 +22,7 @@ use tokio::time::sleep;
 
 use super::jobs::watch_job;
 use crate::call_error::CallError;
+use crate::client::Client;
 use crate::orders::follow::NOT_DONE;
 use crate::orders::job_targets::{JobOptions, JobTargets};
 use crate::output::print_note;
@@ -121,13 +122,31 @@ async fn show_updates(session: &Session, args: &UpdatesArgs) -> Result<(), Failu
     let (client, out) = (&session.client, session.out);
     let chosen = args.nodes.select_for_reading(client).await?;
     if let ([node], [_], []) = (chosen.as_slice(), args.nodes.node_names().as_slice(), args.nodes.label.as_slice()) {
-        let view = fetch_node(client, &node.node_id).await?;
+        let mut view = fetch_node(client, &node.node_id).await?;
+        if let Some(updates) = view.updates.as_mut().filter(|updates| updates.count as usize > updates.packages.len())
+            && let Err(error) = fetch_remaining_packages(client, &node.node_id, updates).await
+        {
+            print_note(&format!("Only the node has the names of the other packages. {error}"));
+        }
         let report = NodeUpdatesReport { node_id: &node.node_id, hostname: &node.hostname, updates: &view.updates };
         return out.print(&report, || format_packages(&view, out.screen));
     }
     let mut view = client.fetch_updates().await?;
     view.nodes.retain(|line| chosen.iter().any(|node| node.node_id == line.node_id));
     out.print(&view, || format_fleet_updates(&view, out.screen))
+}
+
+/// Adds the packages that a heartbeat has no room for, unless the node has counted again since.
+async fn fetch_remaining_packages(client: &Client, node: &NodeId, updates: &mut Updates) -> Result<(), CallError> {
+    while let Some(from) = u32::try_from(updates.packages.len()).ok().filter(|listed| *listed < updates.count) {
+        let query = CheckUpdates { stack: None, from: Some(from) };
+        let page = client.query_node(node, QueryKind::CheckUpdates, &query, |view| view.check_updates).await?;
+        match page.packages.filter(|more| !more.is_empty() && page.checked_at == updates.checked_at) {
+            Some(more) => updates.packages.extend(more.iter().cloned()),
+            None => break,
+        }
+    }
+    Ok(())
 }
 
 fn format_fleet_updates(view: &UpdatesView, screen: Screen) -> String {
@@ -199,9 +218,7 @@ async fn check_for_updates(session: &Session, args: &NodeChoice) -> Result<(), F
         (client.fetch_updates().await?, BTreeMap::new(), Vec::new(), Vec::new());
     for node in &chosen {
         match client
-            .query_node(&node.node_id, QueryKind::CheckUpdates, &CheckUpdates { stack: None }, |view| {
-                view.check_updates
-            })
+            .query_node(&node.node_id, QueryKind::CheckUpdates, &CheckUpdates::default(), |view| view.check_updates)
             .await
         {
             Ok(check) => {

@@ -135,9 +135,9 @@ fn action_lines(order: &ParsedDraft<'_>, width: Option<usize>) -> Vec<String> {
     }
     // Padding could push the start of a script off the screen.
     if let Body::Exec(exec) = order.body()
+        && let Some(text) = exec.script.inline_text()
         && lines.len() > SHORT_SCRIPT_ROWS
     {
-        let text = exec.script.as_str();
         let (count, size) = (pluralize(text.lines().count() as u64, "line"), pluralize(text.len() as u64, "byte"));
         lines.push(format!("This runs the script above ({count}, {size}) as {}", exec.user()));
     }
@@ -148,7 +148,7 @@ fn action_lines(order: &ParsedDraft<'_>, width: Option<usize>) -> Vec<String> {
 /// whole.
 fn is_hash_line(body: &Body, line: &str) -> bool {
     line.ends_with(&match body {
-        Body::Exec(exec) => exec.script.sha256().to_string(),
+        Body::Exec(exec) if body.files().is_empty() => exec.script.sha256().to_string(),
         Body::ExecStop(stop) => stop.order.to_string(),
         Body::Cancel(cancel) => cancel.order.to_string(),
         Body::Admit(admit) => admit.fingerprint.to_string(),
@@ -183,7 +183,7 @@ fn describe_validity(orders: &[ParsedDraft<'_>]) -> String {
 
 /// Wraps a long script line, starting each continuation with `+ `, so that padding cannot make it pass for our own
 /// text.
-fn fold_script_line(line: String, width: Option<usize>) -> Vec<String> {
+pub(super) fn fold_script_line(line: String, width: Option<usize>) -> Vec<String> {
     let Some(width) = width.filter(|_| line.starts_with(['|', ':', '!'])) else { return vec![line] };
     let (mut parts, mut part, mut used) = (Vec::new(), String::new(), 0);
     for c in line.chars() {

@@ -251,7 +251,7 @@ mod tests {
         }
         let replaced = read(Some(&top.join("production"))).unwrap();
         assert!(replaced["production"].is_secret && replaced.options.other_env_file().is_some());
-        assert_eq!(*replaced[".env"].bytes, b"production");
+        assert_eq!(replaced[".env"].bytes, "production");
         assert_eq!(read(Some(&top.join(".env"))).unwrap().options.env_file.unwrap().as_str(), ".env");
 
         for target in ["/etc/passwd", "/etc", "../shared", ".", ".."] {
@@ -266,7 +266,7 @@ mod tests {
         }
         fs::write(top.join(IGNORE_FILE), "/data\n*.yaml\n.env\n").unwrap();
         assert!(matches!(read(None), Err(StackDirectoryError::NoComposeFile(_))));
-        fs::write(top.join("large"), vec![0; STACK_BYTES_MAX]).unwrap();
+        fs::File::create(top.join("large")).unwrap().set_len(STACK_BYTES_MAX as u64).unwrap();
         assert!(matches!(read(None), Err(StackDirectoryError::LimitAt(_, BadStackFiles::TooLarge))));
         fs::remove_dir_all(outer).unwrap();
     }

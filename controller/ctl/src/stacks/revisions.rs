@@ -2,8 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lucia_people::api::calls::PeopleCall;
-use lucia_people::api::stacks::{ArchiveChunk, NodeStacks};
+use lucia_people::api::stacks::NodeStacks;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::text::escape;
@@ -55,16 +54,7 @@ pub(crate) async fn download_archive(
     client: &Client,
     KnownDeploy { code, file, .. }: &KnownDeploy,
 ) -> Result<Vec<u8>, CallError> {
-    let mut bytes = Vec::new();
-    while (bytes.len() as u64) < file.size {
-        let ArchiveChunk { bytes: chunk } =
-            client.fetch_page_after(PeopleCall::StackArchive, code, &bytes.len()).await?;
-        if chunk.is_empty() {
-            break;
-        }
-        bytes.extend_from_slice(&chunk);
-    }
-    Ok(bytes)
+    client.download_order_file(code, file.size).await
 }
 
 pub(crate) fn open_archive(

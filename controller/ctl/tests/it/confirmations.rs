@@ -61,7 +61,7 @@ fn script_follows_the_terms_on_the_screen() {
     head.nodes = all.iter().map(|node| node.node_id.clone()).collect();
     head.nodes.sort();
     let Body::Exec(mut exec) = world.body(OrderKind::Exec) else { panic!("another kind") };
-    exec.script = Script::new(b"if true; then\n\tuptime\nfi\n").unwrap();
+    exec.script = Script::new(b"if true; then\n\tuptime\nfi\n").unwrap().into();
     let draft = Draft::new(head, &Body::Exec(exec)).unwrap();
     let sent = DraftView { draft: draft.clone(), signatures: vec![world.bob.sign(&draft)] };
     let read = draft.parse().unwrap();

@@ -129,7 +129,7 @@ fn exec_signs_what_it_showed_and_survives_controller_restart() {
     }
     assert_exit(&run, 1, r"echo \u{1b}[8m");
     let (Body::Exec(exec), named, _) = assert_accepted(&world, &order, OrderKind::Exec) else { panic!("another kind") };
-    assert_eq!((exec.script.as_str(), exec.interpreter, exec.user()), (text, Interpreter::Bash, "www"));
+    assert_eq!((exec.script.inline_text().unwrap(), exec.interpreter, exec.user()), (text, Interpreter::Bash, "www"));
     assert_eq!((exec.timeout_seconds, named.len()), (9, 2));
     expect_test::expect_file!["snapshots/exec.txt"].assert_eq(&String::from_utf8(run.stdout).unwrap());
 }
@@ -447,8 +447,13 @@ fn padding_does_not_hide_part_of_a_drafted_script() {
     let world = world();
     let site = Workstation::alice(&world, 1);
     let script = Script::new(format!("evil{}#{:77}Order\nuptime", "\n".repeat(500), "").as_bytes()).unwrap();
-    let body =
-        Body::Exec(Exec { interpreter: Interpreter::Sh, script, timeout_seconds: 9, memory_mib: None, account: None });
+    let body = Body::Exec(Exec {
+        interpreter: Interpreter::Sh,
+        script: script.into(),
+        timeout_seconds: 9,
+        memory_mib: None,
+        account: None,
+    });
     let draft = Draft::new(world.head(OrderKind::Exec), &body).unwrap();
     let code = draft.parse().unwrap().verification_code();
     let with = |signatures| {
@@ -516,7 +521,7 @@ fn script_from_any_editor_is_signed_like_a_clean_one() {
         else {
             panic!("another kind")
         };
-        assert_eq!((signed.script.as_str(), signed.interpreter), (clean, Interpreter::Bash), "{form}");
+        assert_eq!((signed.script.inline_text().unwrap(), signed.interpreter), (clean, Interpreter::Bash), "{form}");
     }
     std::fs::write(&file, b"touch \xe9\n").unwrap();
     assert_exit(&exec(), 75, "UTF-8");

@@ -170,7 +170,7 @@ impl ScriptedController {
     }
 
     fn start(world: Arc<OrderWorld>, endpoint: Endpoint, script: Vec<Step>) -> Self {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = lucia_daemon::tls::crypto_provider();
         let certified =
             CertifiedKey::new(endpoint.chain, provider.key_provider.load_private_key(endpoint.key).unwrap());
         let config = ServerConfig::builder_with_provider(provider)

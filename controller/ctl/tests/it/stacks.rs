@@ -101,6 +101,34 @@ fn second_owner_signs_a_revision_only_as_shown() {
     }
 }
 
+#[test]
+fn long_script_is_signed_only_as_shown() {
+    use lucia_proto::orders::{Exec, OrderFile, OrderScript};
+    let world = world();
+    let Body::Exec(sample) = world.body(OrderKind::Exec) else { panic!("another kind") };
+    for (named, served, is_shown) in
+        [("honest\n", "honest\n", true), ("honest\n", "forged\n", false), ("dos\r\n", "dos\r\n", false)]
+    {
+        let script = OrderScript::File(OrderFile { sha256: Digest::of(named.as_bytes()), size: named.len() as u64 });
+        let draft = Draft::new(world.head(OrderKind::Exec), &Body::Exec(Exec { script, ..sample.clone() })).unwrap();
+        let (code, chunk) =
+            (draft.parse().unwrap().verification_code(), ArchiveChunk { bytes: Base64::truncated(served.as_bytes()) });
+        let steps = vec![
+            serve_roster(&world),
+            respond_with(format!("GET /api/host/orders/{code}"), &unsigned_view(draft)),
+            respond_with(format!("GET /api/host/orders/{code}/archive?after=0"), &chunk),
+        ];
+        let server = ScriptedController::new(world.clone(), steps);
+        let text = output_text(&Workstation::alice(&world, server.port).run(&["sign", code.as_str()]));
+        assert_eq!(
+            [text.contains(&format!("| {}", served.trim())), text.contains("Runs this sh script")],
+            [is_shown; 2],
+            "{text}"
+        );
+        server.finish();
+    }
+}
+
 /// Serves what a deploy needs to know about the world's node, with this public key.
 pub(crate) fn serve_stack_host(world: &OrderWorld, key: &NodePublicKey) -> Step {
     let nodes = serde_json::json!([{

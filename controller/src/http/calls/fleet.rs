@@ -63,7 +63,7 @@ pub(super) async fn set_blocked(
     is_blocked: bool,
 ) -> Result<NodeView, Refusal> {
     let id = request.path_node_id()?.clone();
-    require_removal_allowed(state, request, Some(&id).filter(|_| is_blocked)).await?;
+    require_removal_allowed(state, request, is_blocked.then_some(&id)).await?;
     run_audited(state, request, move |parts, actor| parts.fleet.set_blocked(&id, is_blocked, actor)).await?;
     get_node(state, request).await
 }

@@ -1,12 +1,15 @@
-//! Calculates the controller's maximum memory use.
-//!
-//! The unit's `MemoryMax=` is [`UNIT_MAX`]. A test compares the two, and the default settings leave a fifth of it free.
+//! Calculates the controller's maximum memory use, and from it how many nodes a host has room for.
 
 use lucia_people::api::scripts::SCRIPTS_MAX;
+use std::fs;
+
+use lucia_daemon::failure::Failure;
 use lucia_proto::base::limits::{
-    DISCOVER_REPORT_MAX, DRAFTS_BYTES_MAX, INVENTORY_ASSURED, INVENTORY_SHARED_MAX, MACHINE_ROW_MAX, REPORT_MAX,
-    SCRIPT_MAX, STATUS_ASSURED, STATUS_SHARED_MAX, TASK_ROW_MAX,
+    DISCOVER_REPORT_MAX, DRAFTS_BYTES_MAX, INVENTORY_ASSURED, INVENTORY_SHARED_MAX, MACHINE_ROW_MAX, MACHINES_DEFAULT,
+    MACHINES_MAX, REPORT_MAX, SCRIPT_MAX, STATUS_ASSURED, STATUS_SHARED_MAX, TASK_ROW_MAX,
 };
+use nix::sys::resource::{Resource, getrlimit};
+use nix::sys::sysinfo::sysinfo;
 
 use super::budget::{BODIES_MAX, SMALL};
 use super::downloads::{CHUNK, DOWNLOADS_MAX};
@@ -22,8 +25,10 @@ pub(crate) const OBSERVERS_MAX: usize = 16;
 /// Maximum connections from load balancers whose PROXY header has not arrived. A new one evicts the oldest.
 pub(super) const PENDING_HEADERS_MAX: usize = 512;
 const KIB: usize = 1024;
-/// The unit's memory limit.
-const UNIT_MAX: usize = 1280 * KIB * KIB;
+/// The unit's `MemoryMax=`, in percent of the host's memory.
+const UNIT_PERCENT: u64 = 75;
+/// The memory that the smallest default fleet needs in the worst case. A smaller host still gets that fleet.
+const MEMORY_MIN: usize = 1280 * KIB * KIB;
 
 /// The TLS write buffer.
 pub(crate) const TLS_OUT: usize = 16 * KIB;
@@ -81,16 +86,59 @@ const fn peak_memory_bytes(config: &Config) -> usize {
         + config.results.max_mib * (KIB * KIB / BLOCK) * RESULT
 }
 
-/// Returns the MiB that the settings allow, if that exceeds the unit's limit.
-#[must_use]
-pub fn mib_needed_if_over_unit_limit(config: &Config) -> Option<usize> {
-    let most = peak_memory_bytes(config);
-    (most > UNIT_MAX).then_some(most.div_ceil(KIB * KIB))
+/// What the host lets the controller use.
+#[derive(Clone, Copy, Debug)]
+pub struct HostRoom {
+    memory: usize,
+    open_files: u64,
+}
+
+impl HostRoom {
+    /// Reads this host's.
+    #[must_use]
+    pub fn current() -> Self {
+        // The unit hides /proc, so its own limit is calculated. In a container the root of the cgroups has the limit.
+        let unit = sysinfo().map_or(0, |system| system.ram_total() / 100 * UNIT_PERCENT);
+        let container = fs::read_to_string("/sys/fs/cgroup/memory.max").ok().and_then(|max| max.trim().parse().ok());
+        let memory = usize::try_from(container.unwrap_or(unit).min(unit)).unwrap_or(usize::MAX);
+        let open_files = getrlimit(Resource::RLIMIT_NOFILE).map_or(u64::MAX, |(soft, _)| soft);
+        Self { memory: memory.max(MEMORY_MIN), open_files }
+    }
+
+    /// Parses settings. Unless they limit the machines, the limit is the largest that leaves a fifth of the memory
+    /// free in the worst case.
+    ///
+    /// # Errors
+    /// See [`Config::parse`].
+    pub fn parse_config(self, text: &str) -> Result<Config, Failure> {
+        let fitting = |machines: usize| {
+            Config::parse_for_fleet(text, machines).ok().filter(|config| {
+                peak_memory_bytes(config) <= self.memory / 5 * 4
+                    && connection_limit_warning(config, self.open_files).is_none()
+            })
+        };
+        let sizes: Vec<usize> = (MACHINES_DEFAULT..=MACHINES_MAX).step_by(MACHINES_DEFAULT).collect();
+        let fitting_count = sizes.partition_point(|&machines| fitting(machines).is_some());
+        Config::parse_for_fleet(text, fitting_count.max(1) * MACHINES_DEFAULT)
+    }
+
+    /// Returns what these settings need beyond this room, each with its fix.
+    pub(crate) fn warnings(self, config: &Config) -> impl Iterator<Item = String> {
+        let needed = peak_memory_bytes(config);
+        let memory = (needed > self.memory).then(|| {
+            format!(
+                "with these connections.max and limits.devices a flood could make the controller use {} MiB of memory, \
+                 but it may use {} MiB: add memory, or lower those settings",
+                needed.div_ceil(KIB * KIB),
+                self.memory / (KIB * KIB),
+            )
+        });
+        memory.into_iter().chain(connection_limit_warning(config, self.open_files))
+    }
 }
 
 /// A warning if a full fleet cannot connect with these settings and this limit of open files.
-#[must_use]
-pub fn connection_limit_warning(config: &Config, open_files: u64) -> Option<String> {
+fn connection_limit_warning(config: &Config, open_files: u64) -> Option<String> {
     let (max, needed) = (config.connections.max, CONNECTIONS_PER_NODE * config.limits.machines);
     if max <= needed {
         return Some(format!(
@@ -114,15 +162,26 @@ mod tests {
     /// The unit, as it is shipped.
     const UNIT: &str = include_str!("../../../../systemd/lucia-controller.service");
 
+    const SMALLEST: HostRoom = HostRoom { memory: MEMORY_MIN, open_files: 49_152 };
+
     #[test]
-    fn unit_memory_limit_leaves_headroom_over_defaults() {
-        let given = UNIT.lines().find_map(|line| line.strip_prefix("MemoryMax=")?.strip_suffix('M'));
-        let given = given.unwrap().parse::<usize>().unwrap() * KIB * KIB;
-        assert_eq!(given, UNIT_MAX);
-        let usual = peak_memory_bytes(&Config::parse("names = [\"a\"]").unwrap());
-        println!("{} of {} MiB", usual >> 20, given >> 20);
-        assert!(usual * 5 <= given * 4, "{} MiB of {}", usual >> 20, given >> 20);
-        assert!(usual * 2 > given, "the unit gives more than twice what is reckoned");
+    fn default_fleet_is_the_largest_that_fits_the_host() {
+        assert!(UNIT.contains(&format!("\nMemoryMax={UNIT_PERCENT}%\n")));
+        let limits = |gib: usize, open_files, more: &str| {
+            let room = HostRoom { memory: (gib << 30).max(MEMORY_MIN), open_files };
+            let config = room.parse_config(&format!("names = [\"a\"]\n{more}")).unwrap();
+            assert_eq!(room.warnings(&config).next(), None);
+            assert!(peak_memory_bytes(&config) * 5 <= room.memory * 4);
+            (config.limits.machines, config.limits.tasks)
+        };
+        let [small, usual, large, huge] = [1, 3, 6, 48].map(|gib| limits(gib, SMALLEST.open_files, "").0);
+        assert!(small >= MACHINES_DEFAULT && usual > 1500 && large > 2 * usual, "{small} {usual} {large}");
+        assert_eq!(huge, MACHINES_MAX);
+        // Other limits bound the default, and a setting replaces it.
+        assert_eq!(limits(48, 8192, ""), (2944, 5888));
+        assert_eq!(limits(48, 49_152, "[limits]\ntasks = 300"), (256, 300));
+        assert_eq!(limits(48, 49_152, "[connections]\nmax = 2048").0, 896);
+        assert_eq!(limits(48, 49_152, "[limits]\ndevices = 500"), (500, 1000));
     }
 
     #[test]
@@ -141,10 +200,9 @@ mod tests {
     #[test]
     fn settings_beyond_the_unit_limit_are_reported() {
         let text = |more: &str| format!("names = [\"controller.test\"]\n{more}");
-        let beyond = |more: &str| mib_needed_if_over_unit_limit(&Config::parse(&text(more)).unwrap());
+        let beyond = |more: &str| SMALLEST.warnings(&SMALLEST.parse_config(&text(more)).unwrap()).next();
         assert_eq!(beyond(""), None);
-        let [some, more] = [4096, 8192].map(|max| beyond(&format!("[connections]\nmax = {max}\n")));
-        assert!(some.unwrap() > UNIT_MAX >> 20 && more.unwrap() > some.unwrap(), "{some:?} {more:?}");
+        assert!(beyond("[connections]\nmax = 4096\n").unwrap().contains("may use 1280 MiB"));
         assert!(beyond("[limits]\ndevices = 5000\ntasks = 5000\n").is_some());
     }
 }

@@ -16,8 +16,13 @@ fn exited(code: u8) -> String {
 /// The page of a script with one node in each of these stages.
 fn render_job(frame: &PageContext, stages: &[&str], printed: &str) -> String {
     let script = Script::new(format!("secret {HOSTILE}").as_bytes()).unwrap();
-    let body =
-        Body::Exec(Exec { interpreter: Interpreter::Sh, script, timeout_seconds: 60, memory_mib: None, account: None });
+    let body = Body::Exec(Exec {
+        interpreter: Interpreter::Sh,
+        script: script.into(),
+        timeout_seconds: 60,
+        memory_mib: None,
+        account: None,
+    });
     let draft = Draft::new(OrderWorld::new(time(NOW)).head(OrderKind::Exec), &body).unwrap();
     let line = DraftLine { kind: OrderKind::Exec, about: body.summary(), ..draft_line(DraftState::Running) };
     let node = |(at, stage)| -> NodeProgress {

@@ -15,6 +15,7 @@ use lucia_proto::base::text::escape;
 use lucia_proto::node::logs::{LOG_SEARCH, LogPage, Logs};
 use lucia_proto::node::queries::{ExecStatus, Query, QueryAnswer, QueryBody, QueryKind, QueryRefusal, WHOLE_OUTPUT};
 use lucia_proto::node::requests::REQUESTS;
+use lucia_proto::node::updates::{CheckUpdates, PACKAGE_LIST};
 use serde::de::DeserializeOwned;
 
 use super::Jobs;
@@ -91,24 +92,34 @@ impl Jobs {
                 ));
             }
         }
-        if matches!(parsed, QueryBody::Logs(Logs { grep: Some(_), .. }))
-            && self.fleet.delivery_wait_reason(node, false, |features| features.has(LOG_SEARCH))
+        if let Some((feature, message)) = needed_feature(&parsed)
+            && self.fleet.delivery_wait_reason(node, false, |features| features.has(feature))
                 == Some(WaitReason::OldAgent)
         {
-            let message = "Nothing was searched: the node's agent is too old for that. Update it with luciactl agents \
-                           update, or search its last lines yourself: luciactl logs NODE -n 5000 | grep -i TEXT";
-            return Err(Refusal::new(Code::AskFailed, message));
-        }
-        if matches!(parsed, QueryBody::ExecStatus(ExecStatus { offset: Some(_), .. }))
-            && self.fleet.delivery_wait_reason(node, false, |features| features.has(WHOLE_OUTPUT))
-                == Some(WaitReason::OldAgent)
-        {
-            let message =
-                "The node's agent is too old to store a script's whole output. Update it with luciactl agents update";
             return Err(Refusal::new(Code::AskFailed, message));
         }
         let word = kind.as_str().parse().map_err(|_| query_refusal(kind, QueryRefusal::Unknown))?;
         Ok(Query { id: RequestId::from_random(*random::bytes()?), kind: word, body })
+    }
+}
+
+/// Returns the feature that a query needs beyond its kind, and what to say if the agent lacks it.
+const fn needed_feature(query: &QueryBody) -> Option<(&'static str, &'static str)> {
+    match query {
+        QueryBody::Logs(Logs { grep: Some(_), .. }) => Some((
+            LOG_SEARCH,
+            "Nothing was searched: the node's agent is too old for that. Update it with luciactl agents update, or \
+             search its last lines yourself: luciactl logs NODE -n 5000 | grep -i TEXT",
+        )),
+        QueryBody::ExecStatus(ExecStatus { offset: Some(_), .. }) => Some((
+            WHOLE_OUTPUT,
+            "The node's agent is too old to store a script's whole output. Update it with luciactl agents update",
+        )),
+        QueryBody::CheckUpdates(CheckUpdates { from: Some(_), .. }) => Some((
+            PACKAGE_LIST,
+            "The node's agent is too old to list all of its packages. Update it with luciactl agents update",
+        )),
+        _ => None,
     }
 }
 

@@ -386,7 +386,7 @@ impl Orders {
     /// Returns the start of each script. Only owners may see them.
     pub(crate) fn script_headlines(&self) -> BTreeMap<OrderId, String> {
         let headline = |entry: &TrackedOrder| match &entry.body {
-            Body::Exec(exec) => Some((entry.id, script_headline(exec.script.as_str()))),
+            Body::Exec(exec) => Some((entry.id, script_headline(exec.script.inline_text()?))),
             _ => None,
         };
         lock(&self.book).all().filter_map(headline).collect()
@@ -395,7 +395,7 @@ impl Orders {
     /// Returns the text of each script. Only owners may see them.
     pub(crate) fn script_texts(&self) -> BTreeMap<OrderId, String> {
         let text = |entry: &TrackedOrder| match &entry.body {
-            Body::Exec(exec) => Some((entry.id, exec.script.as_str().to_owned())),
+            Body::Exec(exec) => Some((entry.id, exec.script.inline_text()?.to_owned())),
             _ => None,
         };
         lock(&self.book).all().filter_map(text).collect()
@@ -523,7 +523,8 @@ impl Orders {
         (act.kind, act.about, act.state) =
             (Some(entry.kind()), entry.body.summary(), Some(entry.state_from(&stages, now)));
         act.is_stored = true;
-        act.script = if let Body::Exec(exec) = &entry.body { Some(exec.script.as_str().to_owned()) } else { None };
+        act.script =
+            if let Body::Exec(exec) = &entry.body { exec.script.inline_text().map(str::to_owned) } else { None };
         Ok(true)
     }
 

@@ -68,6 +68,8 @@ pub struct Orders {
     book: Mutex<OrderBook>,
     /// Its own lock comes after `book`.
     files: FileStore,
+    /// When replaced revisions were last looked for.
+    swept_period: Mutex<u64>,
     /// Orders in the worker's queue.
     worker_queued: Mutex<BTreeSet<OrderId>>,
     delivery: Mutex<DeliveryState>,
@@ -115,6 +117,7 @@ impl Orders {
             queue,
             book,
             files,
+            swept_period: Mutex::default(),
             worker_queued,
             delivery,
             states: Mutex::new(NodeReports::new(state_rows.rows())),
@@ -140,6 +143,7 @@ impl Orders {
         self.save_reports();
         self.withdraw_abandoned_owner_queries();
         self.files.discard_idle_uploads(self.clock.now());
+        self.delete_unused_revisions();
         self.start_due_waves();
     }
 

@@ -51,16 +51,17 @@ impl Orders {
         StacksView { server_time: self.clock.now(), nodes: nodes.into_iter().collect(), next }
     }
 
-    /// Returns at most `max_bytes` of the archive that an order names, from `offset`.
+    /// Returns at most `max_bytes` of the stack's archive or the script file that an order names, from `offset`.
     ///
     /// # Errors
     /// `draft_not_found`, also for another kind of order; `not_found` if the archive is gone.
     pub fn read_stack_archive(&self, code: &VerificationCode, offset: u64, max_bytes: u64) -> Result<Vec<u8>, Refusal> {
         let body = lock(&self.book).find_including_archive(code)?.map(|entry| entry.body.clone());
-        let Some(Body::Stack(order)) = body else { return Err(order_not_found_refusal(code)) };
-        let Some(deploy) = order.action.revision() else { return Err(order_not_found_refusal(code)) };
+        let named =
+            body.filter(|body| matches!(body, Body::Stack(_) | Body::Exec(_))).and_then(|body| body.files().pop());
+        let named = named.ok_or_else(|| order_not_found_refusal(code))?;
         let gone = || Refusal::new(Code::NotFound, format!("The controller no longer has the files of order {code}."));
-        let file = self.files.open_file(deploy.file()).ok_or_else(gone)?;
+        let file = self.files.open_file(named).ok_or_else(gone)?;
         file.read(offset, usize::try_from(max_bytes).unwrap_or(usize::MAX)).map_err(Refusal::file_unreadable)
     }
 }

@@ -81,7 +81,7 @@ pub(super) fn labeled_stacks(book: &OrderBook) -> Vec<LabeledStack> {
                 is_wanted |= named.insert(node.clone()) && stack.action != StackAction::Remove;
             }
         }
-        Some(LabeledStack { name: name.clone(), label: label.as_str().parse().ok()?, named }).filter(|_| is_wanted)
+        is_wanted.then_some(LabeledStack { name: name.clone(), label: label.as_str().parse().ok()?, named })
     };
     by_name.into_iter().filter_map(labeled).collect()
 }

@@ -325,6 +325,12 @@ impl NodeReports {
         &self.index.labeled_stacks
     }
 
+    /// Returns the archives of the revisions that nodes run or can return to.
+    pub(super) fn reported_archives(&self) -> BTreeSet<Digest> {
+        let stacks = self.reports.values().flat_map(|known| known.row.report.stacks.iter());
+        stacks.flat_map(|stack| stack.revision.iter().chain(stack.other_revisions())).map(|it| it.archive).collect()
+    }
+
     /// Returns the node's last report, if it has sent one.
     pub(super) fn last_report(&self, node: &NodeId) -> Option<&StatesRow> {
         self.reports.get(node).map(|known| &known.row)

@@ -9,9 +9,10 @@ use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::ORDER_FILE_MAX;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::report::DownloadRequest;
-use lucia_proto::orders::OrderFile;
+use lucia_proto::orders::{OrderFile, OrderKind};
 
 use super::Orders;
+use super::book::OrderBook;
 use super::progress::TrackedOrder;
 use super::stacks::revisions_in_use;
 use crate::lock::lock;
@@ -20,9 +21,12 @@ use crate::refusal::Refusal;
 use crate::store::audited::Store;
 use crate::store::files::{StoredFile, UPLOADS_MAX, UploadError};
 
+/// How often replaced revisions are looked for.
+const SWEEP_SECONDS: u64 = 5;
+
 /// A node stops its download when the order expires, although its result is awaited for much longer.
 fn may_need_files(entry: &TrackedOrder, now: UnixTime) -> bool {
-    entry.kind().has_files() && !entry.is_expired(now)
+    !entry.body.files().is_empty() && !entry.is_expired(now)
 }
 
 fn upload_refusal(error: UploadError) -> Refusal {
@@ -72,15 +76,41 @@ impl Orders {
         if offset == 0 {
             // Under the book's lock, no order can be signed for a file that is about to be evicted.
             let book = lock(&self.book);
-            let node_exists = |node: &NodeId| self.fleet.contains_node(node);
-            let revisions = revisions_in_use(&book, node_exists);
-            let is_needed = |entry: &&TrackedOrder| {
-                revisions.contains(&entry.id) || (may_need_files(entry, now) && !entry.is_finished(now, node_exists))
-            };
-            let needed: BTreeSet<_> = book.all().filter(is_needed).flat_map(|entry| entry.body.files()).collect();
-            self.files.begin_upload(file, &needed, now).map_err(upload_refusal)?;
+            self.files.begin_upload(file, &self.needed_files(&book, now), now).map_err(upload_refusal)?;
         }
         self.files.add_chunk(file, offset, bytes, now).map_err(upload_refusal)
+    }
+
+    fn needed_files(&self, book: &OrderBook, now: UnixTime) -> BTreeSet<OrderFile> {
+        let node_exists = |node: &NodeId| self.fleet.contains_node(node);
+        let revisions = revisions_in_use(book, node_exists);
+        let is_needed = |entry: &&TrackedOrder| {
+            revisions.contains(&entry.id) || (may_need_files(entry, now) && !entry.is_finished(now, node_exists))
+        };
+        book.all().filter(is_needed).flat_map(|entry| entry.body.files()).collect()
+    }
+
+    /// Deletes the archives of stacks that no order needs, and that no node can return to.
+    pub(super) fn delete_unused_revisions(&self) {
+        let now = self.clock.now();
+        let period = now.secs() / SWEEP_SECONDS;
+        if std::mem::replace(&mut *lock(&self.swept_period), period) == period {
+            return;
+        }
+        let book = lock(&self.book);
+        let deploys = book.all().filter(|entry| entry.kind() == OrderKind::Stack);
+        let mut unused: BTreeSet<_> = deploys.flat_map(|entry| entry.body.files()).collect();
+        unused.retain(|file| self.files.contains(*file));
+        let reported = if unused.is_empty() { BTreeSet::new() } else { lock(&self.states).reported_archives() };
+        unused.retain(|file| !reported.contains(&file.sha256));
+        if unused.is_empty() {
+            return;
+        }
+        for file in unused.difference(&self.needed_files(&book, now)) {
+            if let Err(error) = self.files.delete(*file) {
+                tracing::warn!("cannot delete the replaced revision {}: {error}", file.sha256);
+            }
+        }
     }
 
     /// Refuses a signature for an order whose nodes could not download its files.

@@ -239,7 +239,6 @@ fn run(dir: &Scratch, port: u16) -> (Option<i32>, String) {
         .args(["--phases", "examples,coverage,fuzzing", "--max-examples", rounds(EXAMPLES, SOAK_EXAMPLES)])
         .args(["--seed", &seed_or(20_261_130).to_string()])
         .args(["--generation-with-security-parameters", "false", "--generation-database", "none"])
-        // With two threads, the `ast` module of Python 3.11 fails now and then.
         .args(["--workers", "1", "--suppress-health-check", "all", "--request-timeout", "30"])
         .current_dir(dir.path())
         .stdin(Stdio::null())

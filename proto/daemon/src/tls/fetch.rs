@@ -39,7 +39,7 @@ pub async fn fetch_pinned_root(
     name: ServerName<'static>,
     root_sha256: Digest,
 ) -> Result<Root, FetchRootError> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = crate::tls::crypto_provider();
     let verifier =
         Arc::new(PinnedRootVerifier { expected: root_sha256, provider: Arc::clone(&provider), found: OnceLock::new() });
     let config = ClientConfig::builder_with_provider(provider)

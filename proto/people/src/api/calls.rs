@@ -281,7 +281,7 @@ calls! {
     CancelRollout: "DELETE" "/api/host/rollouts/{code}", Access::change_fleet(AuditAction::RolloutStopped, Session), 0, () => waves::RolloutView, [Code::OrderRefused, Code::DraftNotFound, Code::PersistenceFailed];
     /// Uploads the next chunk of a file for an order. Requires an owner key.
     UploadFile: "POST" "/api/host/files", Access::change_fleet(AuditAction::FileUploaded, Proof), uploads::CHUNK_BODY_MAX, uploads::UploadChunk => uploads::UploadView, [Code::InvalidOnboardingRequest, Code::RegistryFull, Code::PersistenceFailed];
-    /// Returns the encrypted archive of a stack's deploy from the offset `after`, at most 512 KiB at a time.
+    /// Returns the encrypted archive of a stack's deploy, or the file of a long script, from the offset `after`, at most 512 KiB at a time.
     StackArchive: "GET" "/api/host/orders/{code}/archive" ? [QueryParam::AfterNumber], Access::OWNER_READS, 0, () => stacks::ArchiveChunk, [Code::InvalidOnboardingRequest, Code::DraftNotFound, Code::PersistenceFailed];
     /// Lists what each node reports of its stacks, and what a deploy needs to know about it. Paged like `Nodes`.
     Stacks: "GET" "/api/host/stacks" ? [QueryParam::AfterName, QueryParam::Limit(NODES_PER_ANSWER_MAX, NODES_PER_ANSWER_MAX)], Access::viewer_read(Some(Scope::Nodes)), 0, () => stacks::StacksView, [Code::InvalidOnboardingRequest];

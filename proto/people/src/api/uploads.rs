@@ -23,7 +23,7 @@ pub const fn release_option(kind: OrderKind) -> &'static str {
 pub struct UploadChunk {
     /// The SHA-256 of the whole file.
     pub sha256: Digest,
-    /// The size of the whole file: 1 byte to 64 MiB.
+    /// The size of the whole file: 1 byte to 320 MiB.
     pub size: u64,
     /// Where these bytes start. They are ignored unless that equals `received`.
     pub offset: u64,

@@ -2,17 +2,19 @@
 
 use std::fmt;
 
-use serde::{Deserialize, Serialize};
+use serde::de::value::{MapAccessDeserializer, StrDeserializer};
+use serde::de::{self, MapAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use thiserror::Error;
 
 use crate::base::bounded::{OutOfBounds, ensure};
 use crate::base::bytes::Base64;
 use crate::base::digest::Digest;
 use crate::base::ids::NodeId;
-use crate::base::limits::{SCRIPT_MAX, SCRIPT_MEMORY_MIB, SCRIPT_SECONDS_MAX};
+use crate::base::limits::{SCRIPT_FILE_MAX, SCRIPT_MAX, SCRIPT_MEMORY_MIB, SCRIPT_SECONDS_MAX};
 use crate::base::names::AccountName;
-use crate::base::text::parse_duration;
-use crate::orders::body::{Actor, Flow, MisleadingText, OrderBody, quote_lines};
+use crate::base::text::{format_bytes, parse_duration};
+use crate::orders::body::{Actor, Flow, MisleadingText, OrderBody, OrderFile, quote_lines};
 
 /// The program that runs a script.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::Display, strum::EnumString)]
@@ -39,12 +41,49 @@ pub enum BadScript {
     /// No bytes.
     #[error("the script is empty")]
     Empty,
-    /// Too many.
-    #[error("the script is longer than {SCRIPT_MAX} bytes")]
-    TooLong,
+    /// More than this many.
+    #[error("the script is longer than {0} bytes")]
+    TooLong(usize),
     /// An owner could not read it before signing.
     #[error("the script must be UTF-8 text without NUL bytes")]
     NotText,
+}
+
+/// Returns the text of a script of at most `max_bytes`.
+///
+/// # Errors
+/// See [`BadScript`].
+pub fn script_text(bytes: &[u8], max_bytes: usize) -> Result<&str, BadScript> {
+    match str::from_utf8(bytes) {
+        _ if bytes.len() > max_bytes => Err(BadScript::TooLong(max_bytes)),
+        Ok("") => Err(BadScript::Empty),
+        Ok(text) if !text.contains('\0') => Ok(text),
+        Ok(_) | Err(_) => Err(BadScript::NotText),
+    }
+}
+
+impl Interpreter {
+    /// Checks that it would read a script as a person does.
+    ///
+    /// # Errors
+    /// For what a Windows editor leaves in a file.
+    pub fn check_reads_as_shown(self, script: &str) -> Result<(), MisleadingText> {
+        match self {
+            _ if script.starts_with('\u{feff}') => Err(MisleadingText::ByteOrderMark),
+            Self::Sh | Self::Bash if script.contains("\r\n") => Err(MisleadingText::WindowsLineEnds),
+            Self::Sh | Self::Bash | Self::Python3 => Ok(()),
+        }
+    }
+}
+
+/// Returns a script's lines as its signer sees them.
+#[must_use]
+pub fn quote_script(text: &str) -> Vec<String> {
+    // The hash covers the last line end.
+    let mut lines = quote_lines(text.strip_suffix('\n').unwrap_or(text));
+    let has_tabs = lines.iter().any(|line| line.starts_with(':'));
+    lines.extend(has_tabs.then(|| "In lines marked \":\", four spaces stand for a tab.".to_owned()));
+    lines
 }
 
 impl Script {
@@ -53,30 +92,13 @@ impl Script {
     /// # Errors
     /// See [`BadScript`].
     pub fn new(bytes: &[u8]) -> Result<Self, BadScript> {
-        match str::from_utf8(bytes) {
-            _ if bytes.len() > SCRIPT_MAX => Err(BadScript::TooLong),
-            Ok("") => Err(BadScript::Empty),
-            Ok(text) if !text.contains('\0') => Ok(Self(text.to_owned())),
-            Ok(_) | Err(_) => Err(BadScript::NotText),
-        }
+        script_text(bytes, SCRIPT_MAX).map(|text| Self(text.to_owned()))
     }
 
     /// The text, which is not safe to show unescaped.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
-    }
-
-    /// Checks that the interpreter would read the script as a person does.
-    ///
-    /// # Errors
-    /// For what a Windows editor leaves in a file.
-    pub fn check_readable_by(&self, interpreter: Interpreter) -> Result<(), MisleadingText> {
-        match interpreter {
-            _ if self.0.starts_with('\u{feff}') => Err(MisleadingText::ByteOrderMark),
-            Interpreter::Sh | Interpreter::Bash if self.0.contains("\r\n") => Err(MisleadingText::WindowsLineEnds),
-            Interpreter::Sh | Interpreter::Bash | Interpreter::Python3 => Ok(()),
-        }
     }
 
     /// What `sha256sum` prints for its file.
@@ -106,6 +128,72 @@ impl fmt::Debug for Script {
     }
 }
 
+/// The script of an order.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum OrderScript {
+    /// It is in the order.
+    Inline(Script),
+    /// A file of up to 1 MiB, which nodes download.
+    File(OrderFile),
+}
+
+impl OrderScript {
+    /// Returns its text, if that is in the order.
+    #[must_use]
+    pub fn inline_text(&self) -> Option<&str> {
+        if let Self::Inline(script) = self { Some(script.as_str()) } else { None }
+    }
+
+    /// What `sha256sum` prints for its file.
+    #[must_use]
+    pub fn sha256(&self) -> Digest {
+        match self {
+            Self::Inline(script) => script.sha256(),
+            Self::File(file) => file.sha256,
+        }
+    }
+}
+
+impl From<Script> for OrderScript {
+    fn from(script: Script) -> Self {
+        Self::Inline(script)
+    }
+}
+
+impl Serialize for OrderScript {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match self {
+            Self::Inline(script) => script.serialize(serializer),
+            Self::File(file) => file.serialize(serializer),
+        }
+    }
+}
+
+/// By hand, because `untagged` would buffer the value and so bypass the strict parser.
+impl<'de> Deserialize<'de> for OrderScript {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(OrderScriptVisitor)
+    }
+}
+
+struct OrderScriptVisitor;
+
+impl<'de> Visitor<'de> for OrderScriptVisitor {
+    type Value = OrderScript;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a script in base64, or its sha256 and size")
+    }
+
+    fn visit_str<E: de::Error>(self, text: &str) -> Result<OrderScript, E> {
+        Script::deserialize(StrDeserializer::new(text)).map(OrderScript::Inline)
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<OrderScript, A::Error> {
+        OrderFile::deserialize(MapAccessDeserializer::new(map)).map(OrderScript::File)
+    }
+}
+
 /// Parses a script's time limit, as seconds or as for [`parse_duration`].
 ///
 /// # Errors
@@ -125,7 +213,7 @@ pub struct Exec {
     /// What reads the script; a `#!` line has no effect.
     pub interpreter: Interpreter,
     /// The script.
-    pub script: Script,
+    pub script: OrderScript,
     /// How long it may run: 1 to 86,400. The node's policy must allow more than 1,800.
     pub timeout_seconds: u32,
     /// The memory that it may use: 16 to 1,048,576; 1,024 if absent.
@@ -150,11 +238,17 @@ impl OrderBody for Exec {
 
     fn check_head(&self, _: &[NodeId], _: Option<&str>) -> Result<(), OutOfBounds> {
         ensure((1..=SCRIPT_SECONDS_MAX).contains(&self.timeout_seconds), "timeoutSeconds", "1 to 86400")?;
+        let sizes = 1..=SCRIPT_FILE_MAX as u64;
+        ensure(self.files().iter().all(|file| sizes.contains(&file.size)), "size", "1 byte to 1 MiB")?;
         ensure(self.memory_mib.is_none_or(|mib| SCRIPT_MEMORY_MIB.contains(&mib)), "memoryMib", "16 to 1048576")
     }
 
     fn check_before_signing(&self) -> Result<(), MisleadingText> {
-        self.script.check_readable_by(self.interpreter)
+        self.script.inline_text().map_or(Ok(()), |text| self.interpreter.check_reads_as_shown(text))
+    }
+
+    fn files(&self) -> Vec<OrderFile> {
+        if let OrderScript::File(file) = self.script { vec![file] } else { Vec::new() }
     }
 
     fn describe(&self, lines: &mut Vec<String>) {
@@ -162,24 +256,26 @@ impl OrderBody for Exec {
         let (user, memory) =
             (self.user(), memory_mib.map(|mib| format!(" and with {mib} MiB of memory")).unwrap_or_default());
         lines.push(format!("Runs this {interpreter} script as {user}, for at most {timeout_seconds} s{memory}:"));
-        // The hash covers the last line end.
-        let text = quote_lines(script.0.strip_suffix('\n').unwrap_or(&script.0));
-        let has_tabs = text.iter().any(|line| line.starts_with(':'));
-        lines.extend(text);
-        lines.extend(has_tabs.then(|| "In lines marked \":\", four spaces stand for a tab.".to_owned()));
+        match script {
+            OrderScript::Inline(script) => lines.extend(quote_script(script.as_str())),
+            OrderScript::File(file) => {
+                lines.push(format!("  A file of {} ({} bytes)", format_bytes(file.size), file.size))
+            }
+        }
         lines.push(format!("Script SHA-256 {}", script.sha256()));
     }
 
     /// Viewers read lists, so this quotes nothing of the script.
     fn summary(&self) -> String {
-        format!("{} script {:.8} as {}", self.interpreter, self.script.sha256().to_string(), self.user())
+        let noun = if self.files().is_empty() { "script" } else { "script file" };
+        format!("{} {noun} {:.8} as {}", self.interpreter, self.script.sha256().to_string(), self.user())
     }
 
     #[cfg(any(test, feature = "test-support"))]
     fn sample(_: &crate::orders::body::OrderSample) -> Self {
         Self {
             interpreter: Interpreter::Sh,
-            script: Script("uptime\n".to_owned()),
+            script: Script("uptime\n".to_owned()).into(),
             timeout_seconds: 60,
             memory_mib: None,
             account: None,

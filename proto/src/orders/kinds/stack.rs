@@ -259,7 +259,7 @@ impl OrderBody for StackOrder {
     fn check_head(&self, _: &[NodeId], subject: Option<&str>) -> Result<(), OutOfBounds> {
         ensure(subject.is_none(), "subject", "absent")?;
         ensure(STACK_TIMEOUT_SECONDS.contains(&self.timeout_seconds), "timeoutSeconds", "10 to 3600")?;
-        ensure(self.files().iter().all(|file| (1..=ORDER_FILE_MAX).contains(&file.size)), "size", "1 byte to 64 MiB")
+        ensure(self.files().iter().all(|file| (1..=ORDER_FILE_MAX).contains(&file.size)), "size", "1 byte to 320 MiB")
     }
 
     fn describe(&self, lines: &mut Vec<String>) {

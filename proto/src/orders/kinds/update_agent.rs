@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::base::bounded::{List, OutOfBounds, ensure};
 use crate::base::digest::Digest;
 use crate::base::ids::NodeId;
-use crate::base::limits::ORDER_FILE_MAX;
+use crate::base::limits::RELEASE_ARCHIVE_MAX;
 use crate::orders::body::{Actor, Flow, OrderBody, OrderFile};
 use crate::pki::manifest::{Architecture, ReleaseVersion};
 
@@ -53,7 +53,7 @@ impl OrderBody for UpdateAgent {
     fn check_head(&self, _: &[NodeId], _: Option<&str>) -> Result<(), OutOfBounds> {
         let is_ascending = self.archives.is_sorted_by(|one, next| one.architecture < next.architecture);
         ensure(!self.archives.is_empty() && is_ascending, "archives", "one per architecture, in ascending order")?;
-        let has_valid_size = |archive: &ReleaseArchive| (1..=ORDER_FILE_MAX).contains(&archive.size);
+        let has_valid_size = |archive: &ReleaseArchive| (1..=RELEASE_ARCHIVE_MAX).contains(&archive.size);
         ensure(self.archives.iter().all(has_valid_size), "size", "1 byte to 64 MiB")
     }
 

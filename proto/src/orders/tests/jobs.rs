@@ -16,7 +16,7 @@ fn script_that_would_be_misread_cannot_be_signed() {
         (Interpreter::Bash, "touch x\r\n", Err(MisleadingText::WindowsLineEnds)),
         (Interpreter::Python3, "pass\r\n", Ok(())),
     ] {
-        assert_eq!(Script::new(text.as_bytes()).unwrap().check_readable_by(interpreter), expected, "{text:?}");
+        assert_eq!(interpreter.check_reads_as_shown(text), expected, "{text:?}");
     }
 }
 

@@ -201,7 +201,7 @@ fn description_contains_everything_signed() {
         let signed: serde_json::Value = serde_json::from_str(&draft.head_json).unwrap();
         let mut body: serde_json::Value = serde_json::from_str(&draft.body).unwrap();
         if let Body::Exec(exec) = read.body() {
-            body["script"] = exec.script.as_str().into();
+            body["script"] = exec.script.inline_text().into();
         }
         if let Body::SshKey(SshKeyOrder::Grant(grant)) = read.body() {
             body["grant"]["key"] = grant.key.key().fingerprint().into();

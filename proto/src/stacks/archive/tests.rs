@@ -83,7 +83,7 @@ fn secrets_of_the_first_format_fit_no_other_revision() {
 
 #[test]
 fn signed_files_of_a_bad_shape_are_refused() {
-    let bytes = shop_with_everything().to_bytes();
+    let bytes = shop_with_everything().to_parts().concat();
     for (what, bad) in [
         ("a path that leaves", replaced(&bytes, "start.sh", "../../etc/cron.d/x")),
         ("an absolute directory", replaced(&bytes, r#""data""#, r#""/root/.ssh""#)),
@@ -96,7 +96,7 @@ fn signed_files_of_a_bad_shape_are_refused() {
         ("a size beyond the end", replaced(&bytes, r#""size":0"#, r#""size":9007199254740991"#)),
         ("bytes of no file", [&bytes[..], b"2"].concat()),
     ] {
-        assert!(StackFiles::from_bytes(&bad).is_err(), "{what}");
+        assert!(StackFiles::from_bytes(&bad.into()).is_err(), "{what}");
     }
 }
 
@@ -104,14 +104,15 @@ fn signed_files_of_a_bad_shape_are_refused() {
 fn largest_revision_for_most_readers_fits_an_order() {
     // A quote doubles in JSON.
     let path = |number: usize| format!("{0}/{0}/{number:018}", "\"".repeat(246)).parse().unwrap();
-    let size = |number| STACK_BYTES_MAX / 1000 + if number == 0 { STACK_BYTES_MAX % 1000 } else { 0 };
+    let size = |number| STACK_BYTES_MAX / 10_000 + if number == 0 { STACK_BYTES_MAX % 10_000 } else { 0 };
     let file = |number| StackFile { bytes: vec![7; size(number)].into(), mode: 0o777, is_secret: true };
-    let largest = StackFiles::new((0..1000).map(|number| (path(number), file(number)))).unwrap();
-    let directories = (0..STACK_DIRECTORIES_MAX).map(|number| (path(1000 + number), 0o1777));
+    let largest = StackFiles::new((0..10_000).map(|number| (path(number), file(number)))).unwrap();
+    let directories = (0..STACK_DIRECTORIES_MAX).map(|number| (path(10_000 + number), 0o1777));
     let largest = largest.with_directories(directories.collect()).unwrap();
 
-    let readers = vec![Recipient::of_own_key(&key(1)); 512];
+    let readers = vec![Recipient::of_own_key(&key(1)); 600];
     let bytes = pack(&"shop".parse().unwrap(), &largest, &readers, &[1; 32].into()).unwrap();
-    assert!(bytes.len() as u64 <= ORDER_FILE_MAX);
-    assert_eq!(unpacked(&bytes, "shop", 1), Some(largest));
+    let more_readers = crate::base::limits::MACHINES_MAX * 2 * envelope::BYTES_PER_RECIPIENT;
+    assert!((bytes.len() + more_readers) as u64 <= ORDER_FILE_MAX);
+    assert!(unpacked(&bytes, "shop", 1) == Some(largest));
 }

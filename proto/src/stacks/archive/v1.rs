@@ -91,7 +91,7 @@ impl<'a> Archive<'a> {
             key.and_then(|key| decrypt(self.ciphertext, secret.len(), &key, self.associated_data.as_bytes()));
         let mut files = (*self.visible).clone();
         for (entry, bytes) in secret.iter().zip(contents.ok_or(EnvelopeError::Decrypt)?) {
-            files.entry(entry.path.clone()).and_modify(|file| file.bytes = bytes);
+            files.entry(entry.path.clone()).and_modify(|file| file.bytes = crate::stacks::files::wiped_on_drop(bytes));
         }
         without_modes(files).map_err(|_| EnvelopeError::Format)
     }

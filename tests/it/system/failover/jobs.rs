@@ -101,7 +101,7 @@ impl Jobs {
         self.drafted += 1;
         let body = Body::Exec(Exec {
             interpreter: Interpreter::Sh,
-            script: Script::new(b"true").unwrap(),
+            script: Script::new(b"true").unwrap().into(),
             timeout_seconds: 1 + self.drafted / 2 % 4,
             memory_mib: None,
             account: None,

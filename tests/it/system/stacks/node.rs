@@ -122,7 +122,7 @@ pub(super) fn revision(services: &str, others: &[(&str, &str)]) -> StackFiles {
 }
 
 pub(super) fn id_of(files: &StackFiles) -> Digest {
-    Digest::of(&files.to_bytes())
+    Digest::of_parts(files.to_parts())
 }
 
 pub(super) fn open() -> Stack {

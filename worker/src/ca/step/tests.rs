@@ -48,7 +48,7 @@ impl FakeServer {
         let pem = embedded.sign_server(&request.into(), LEAF_LIFETIME, now).unwrap().pem;
         let chain = CertificateDer::pem_slice_iter(pem.as_bytes()).map(Result::unwrap).collect();
         let server_key = PrivateKeyDer::from_pem_slice(key(9).to_pem().unwrap().as_bytes()).unwrap();
-        let tls = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+        let tls = ServerConfig::builder_with_provider(tls::crypto_provider())
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_no_client_auth()

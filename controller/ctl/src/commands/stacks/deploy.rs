@@ -361,8 +361,9 @@ fn check_keys(
     nodes: &BTreeSet<NodeId>,
     hosts: &[NodeStacks],
 ) -> Result<Vec<Recipient>, EnvelopeError> {
+    let hosts: std::collections::BTreeMap<_, _> = hosts.iter().map(|host| (&host.node_id, host)).collect();
     let check = |node: &NodeId| {
-        let host = hosts.iter().find(|host| host.node_id == *node);
+        let host = hosts.get(node);
         let key = host.and_then(|host| NodePublicKey::from_pem(&host.public_key_pem).ok());
         let key = key.filter(|key| register.member(node).is_some_and(|member| member.fingerprint == key.fingerprint()));
         Recipient::of_node(node, key.ok_or_else(|| EnvelopeError::WrongKey(node.clone()))?)

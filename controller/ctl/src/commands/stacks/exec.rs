@@ -66,7 +66,12 @@ async fn submit_script(session: &Session, args: &StackExecArgs) -> Result<Draft,
     let (_, targets, hosts) = choose_nodes(session, me, name, options, OrderKind::Exec).await?;
     require_service(name, service, &hosts)?;
     let script = Script::new(write_script(name, service, command).as_bytes()).map_err(ScriptError::Invalid)?;
-    let body =
-        Exec { interpreter: Interpreter::Sh, script, timeout_seconds: *timeout, memory_mib: None, account: None };
+    let body = Exec {
+        interpreter: Interpreter::Sh,
+        script: script.into(),
+        timeout_seconds: *timeout,
+        memory_mib: None,
+        account: None,
+    };
     targets.submit(session, me, &Body::Exec(body), "", &BTreeSet::new()).await
 }

@@ -48,14 +48,16 @@ pub(super) async fn show_outdated(session: &Session, args: &OutdatedArgs) -> Res
     let (mut hosts, mut awaited, mut is_complete) = (fetch().await?, Vec::new(), true);
     for host in &hosts {
         for stack in host.stacks.iter().filter(|stack| stack.revision.is_some()) {
-            let (ask, what) =
-                (CheckUpdates { stack: Some(stack.name.clone()) }, format!("{} on {}", stack.name, host.hostname));
+            let (ask, what) = (
+                CheckUpdates { stack: Some(stack.name.clone()), from: None },
+                format!("{} on {}", stack.name, host.hostname),
+            );
             let answer = session
                 .client
                 .query_node(&host.node_id, QueryKind::CheckUpdates, &ask, |view| view.check_updates)
                 .await;
             match answer {
-                Ok(UpdateCheck { started: true, checked_at }) => {
+                Ok(UpdateCheck { started: true, checked_at, .. }) => {
                     awaited.push((host.node_id.clone(), stack.name.clone(), checked_at))
                 }
                 Ok(_) => print_note(&format!(

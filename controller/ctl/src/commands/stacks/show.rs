@@ -13,14 +13,15 @@ use lucia_proto::base::names::Hostname;
 use lucia_proto::base::text::escape;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::logs::{LOG_LINES_MAX, LineCount, LogLine, Logs};
-use lucia_proto::node::queries::QueryKind;
 use lucia_proto::orders::short_revision_id;
 use lucia_proto::stacks::names::StackName;
 use lucia_proto::stacks::status::{DeployedRevision, StackState};
 use serde::Serialize;
 use tokio::time::sleep;
 
-use crate::commands::logs::{FOLLOW_GAP, fetch_page_with_retries, parse_line_count, parse_time};
+use crate::call_error::malformed_response;
+use crate::commands::log_range::LogRange;
+use crate::commands::logs::{FOLLOW_GAP, fetch_page_with_retries, parse_time, parse_wanted_lines};
 use crate::output::text::{abbreviated_list, push_field, push_optional_field};
 use crate::output::{print_note, spinner, to_json, write_stdout};
 use crate::problem::{Failure, NOT_FOUND, USAGE, problems};
@@ -177,9 +178,9 @@ pub(crate) struct StackLogsArgs {
     /// Show only this service.
     #[arg(long, value_name = "NAME")]
     service: Option<String>,
-    /// Fetch the last N lines of each container, at most 5000.
-    #[arg(long, short = 'n', value_name = "N", default_value = "100", value_parser = parse_line_count)]
-    lines: LineCount,
+    /// Fetch the last N lines of each container, or all.
+    #[arg(long, short = 'n', value_name = "N", default_value = "100", value_parser = parse_wanted_lines)]
+    lines: usize,
     /// Skip lines before this time: an age such as 30m, 2h or 7d, or UTC such as "2026-12-25 14:30".
     #[arg(long, value_name = "TIME", value_parser = |text: &str| parse_time(text, now()))]
     since: Option<UnixTime>,
@@ -204,7 +205,11 @@ struct StackLogLine<'a> {
 }
 
 impl StackLogsArgs {
-    fn containers<'a>(&self, hosts: &'a [NodeStacks]) -> Result<Vec<ContainerLog<'a>>, ShowStackError> {
+    fn containers<'a>(
+        &self,
+        hosts: &'a [NodeStacks],
+        lines: LineCount,
+    ) -> Result<Vec<ContainerLog<'a>>, ShowStackError> {
         let mut containers = Vec::new();
         for host in hosts {
             for service in host.stacks.iter().flat_map(|stack| stack.services.first.iter()) {
@@ -214,7 +219,7 @@ impl StackLogsArgs {
                 {
                     let query = Logs {
                         source,
-                        lines: self.lines,
+                        lines,
                         priority: None,
                         since: self.since,
                         until: None,
@@ -235,28 +240,35 @@ impl StackLogsArgs {
 
 pub(super) async fn show_stack_logs(session: &Session, args: &StackLogsArgs) -> Result<(), Failure> {
     let (client, hosts) = (&session.client, fetch_hosts(session, Some(&args.name), &args.nodes).await?);
-    let mut containers = args.containers(&hosts)?;
+    let most = LineCount::try_from(LOG_LINES_MAX).map_err(malformed_response)?;
+    let mut containers = args.containers(&hosts, args.lines.try_into().unwrap_or(most))?;
     loop {
-        let (mut lines, mut readable, mut last_error) = (Vec::new(), Vec::new(), None);
+        let (mut lines, mut readable, mut last_error, mut is_behind) = (Vec::new(), Vec::new(), None, false);
         for mut container in containers {
             let ContainerLog { node_id, node, service, ref mut query } = container;
+            let mut collect = |new: &[LogLine], _| {
+                lines.extend(new.iter().map(|LogLine { at, text }| {
+                    let text = lucia_proto::base::text::escape_log_line(text);
+                    StackLogLine { node, service, at: *at, text }
+                }));
+                Ok(())
+            };
             let page = match query.position {
-                Some(_) => fetch_page_with_retries(client, node_id, query).await,
-                None => client.query_node(node_id, QueryKind::Logs, &*query, |view| view.logs).await,
+                Some(_) => match fetch_page_with_retries(client, node_id, query).await {
+                    Ok(page) => collect(&page.lines, false).map(|()| page),
+                    Err(error) => Err(error.into()),
+                },
+                None => LogRange { client, node: node_id, query, wanted: args.lines }.read(collect).await,
             };
             match page {
                 Ok(page) => {
-                    lines.extend(page.lines.iter().map(|LogLine { at, text }| {
-                        let text = lucia_proto::base::text::escape_log_line(text);
-                        StackLogLine { node, service, at: *at, text }
-                    }));
-                    (query.position, query.lines) =
-                        (Some(page.position), LOG_LINES_MAX.try_into().unwrap_or(args.lines));
+                    is_behind |= page.more;
+                    (query.position, query.lines) = (Some(page.position), most);
                     readable.push(container);
                 }
                 // One node that is off must not hide the logs of the others.
                 Err(error) => {
-                    print_note(&format!("Cannot read the log of {} on {node}: {error}", escape(service)));
+                    print_note(&format!("Cannot read the log of {} on {node}: {}", escape(service), error.message()));
                     last_error = Some(error);
                 }
             }
@@ -267,11 +279,13 @@ pub(super) async fn show_stack_logs(session: &Session, args: &StackLogsArgs) -> 
         }
         print_log_lines(lines, hosts.len() > 1, session.out.json)?;
         if !args.follow || readable.is_empty() {
-            return last_error.map_or(Ok(()), |error| Err(error.into()));
+            return last_error.map_or(Ok(()), Err);
         }
         containers = readable;
         spinner::turn_off();
-        sleep(FOLLOW_GAP).await;
+        if !is_behind {
+            sleep(FOLLOW_GAP).await;
+        }
     }
 }
 

@@ -24,7 +24,7 @@ impl JobFixture {
 
     fn script(&self, text: &str) -> Body {
         let Body::Exec(mut exec) = self.fleet.body(OrderKind::Exec) else { panic!("another kind") };
-        exec.script = lucia_proto::orders::Script::new(text.as_bytes()).unwrap();
+        exec.script = lucia_proto::orders::Script::new(text.as_bytes()).unwrap().into();
         Body::Exec(exec)
     }
 
@@ -107,7 +107,7 @@ fn failed_script_is_found_by_owner_node_and_text() {
         seen: None,
         name: "cleanup".parse().unwrap(),
         interpreter: exec.interpreter,
-        script: exec.script.clone(),
+        script: lucia_proto::orders::Script::new(text.as_bytes()).unwrap(),
     };
     story.world.parts.scripts.save(form.clone(), ROOT).unwrap();
     let order = story.draft_as_alice(&Body::Exec(exec), story.node.id());

@@ -47,7 +47,7 @@ impl JobFixture {
         let (now, node) = (self.world.now().secs(), self.node.id());
         let put = |at: u64, lines: String| Write::Put(Table::History, format!("{node}/{:07}", at / DAY), lines.into());
         let means = days.map(|day| now - day * DAY + 3600).map(|at| put(at, format!("{at},1,,,,,,,,\n")));
-        let today = Some(put(now, today.to_owned())).filter(|_| !today.is_empty());
+        let today = (!today.is_empty()).then_some(put(now, today.to_owned()));
         self.world.edit_database([Write::DeleteAll(Table::History)].into_iter().chain(means).chain(today).collect());
     }
 }

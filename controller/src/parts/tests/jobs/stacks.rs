@@ -38,12 +38,16 @@ impl JobFixture {
 
     /// The node reports `shop` in this state, or no stack. Returns the problems that its view then has.
     fn report_stack(&self, node: &Machine, state: Option<StackState>) -> Vec<StackProblemKind> {
-        let status = |state: StackState| -> StackStatus {
-            let services = serde_json::json!({"count": 0, "first": []});
-            let status = serde_json::json!({"name": "shop", "state": state, "services": services, "mounts": []});
+        self.report_status(node, state.map(|state| serde_json::json!({"state": state})))
+    }
+
+    fn report_status(&self, node: &Machine, members: Option<serde_json::Value>) -> Vec<StackProblemKind> {
+        let complete = |mut status: serde_json::Value| -> StackStatus {
+            (status["name"], status["mounts"]) = ("shop".into(), serde_json::json!([]));
+            status["services"] = serde_json::json!({"count": 0, "first": []});
             serde_json::from_str(&status.to_string()).unwrap()
         };
-        let stacks = state.map(status).into_iter().collect();
+        let stacks = members.map(complete).into_iter().collect();
         let report = StatusReport { stacks, entries: Default::default(), problem: None };
         let orders = OrdersReport { states: Some(report.page(0)), ..up_to_date_report(&self.fleet) };
         send_heartbeat(&self.world, node, &orders, &format!(r#","extensions":{{"states":"{}"}}"#, report.digest()));
@@ -84,6 +88,29 @@ fn full_store_keeps_the_current_and_the_previous_revision() {
     let is_stored = |archive: &&str| story.world.row(Table::Files, Digest::of(archive.as_bytes())).is_some();
     let stored: Vec<_> = deploys.into_iter().map(|(archive, _)| archive).filter(is_stored).collect();
     assert_eq!(stored, ["previous", "current", "last"]);
+}
+
+#[test]
+fn revision_that_no_node_can_use_is_deleted() {
+    let mut story = JobFixture::new();
+    let archives = ["replaced", "available", "previous", "current"];
+    let stored = |story: &JobFixture| {
+        let is_stored = |archive: &&str| story.world.row(Table::Files, Digest::of(archive.as_bytes())).is_some();
+        Vec::from_iter(archives.into_iter().chain(["drafted"]).filter(is_stored))
+    };
+    let revision = serde_json::json!({"archive": Digest::of(b"available"), "order": "0000-0000-0000", "signedAt": story.world.now()});
+    story.report_status(&story.node, Some(serde_json::json!({"state": "healthy", "history": [revision]})));
+    for archive in archives {
+        let order = story.deploy(archive, &story.node);
+        assert_eq!(story.beat(&[]), Some(order));
+        story.report_end(order, 0, "");
+    }
+    story.world.parts.orders.add_draft(story.deploy_draft("drafted", &story.node), ROOT).unwrap();
+    story.advance_and_tick(5);
+    assert_eq!(stored(&story), ["available", "previous", "current", "drafted"]);
+    story.report_stack(&story.node, Some(StackState::Healthy));
+    story.advance_and_tick(5);
+    assert_eq!(stored(&story), ["previous", "current", "drafted"]);
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::time::Duration;
 use lucia_qualification::quickstart::Quickstart;
 use lucia_qualification::wait::wait_every;
 
-use super::owner::{assert_ends, exec, luciactl, on_both_suites};
+use super::owner::{assert_ends, exec, luciactl, on_both_suites, order};
 use crate::fleet::{assert_exit, eventually, sh};
 
 /// Options, script, end, and a part of its output or reason.
@@ -62,6 +62,13 @@ pub(super) fn every_script_ends_once_within_its_limits(fleet: &mut Quickstart) {
     assert_ends(fleet, &code, "done 0", " bytes left out]");
     let whole = luciactl(fleet, "orders result --whole", &[&code]).unwrap()["nodes"][0].take();
     assert!(whole["output"] == sh(server, "seq 100000") && whole["omittedBytes"] == 0);
+    // A script of 1 MiB travels as a file, and one more byte is refused.
+    sh(&fleet.laptop, "{ yes '# padding' | head -c 1048550; printf '\\nwc -c <$0; id -un; exit 4'; } >/tmp/long.sh");
+    assert_ends(fleet, &order(fleet, "exec web-1 /tmp/long.sh --user nobody", &[]), "done 4", "1048576\nnobody\n");
+    sh(&fleet.laptop, "echo >>/tmp/long.sh");
+    let refused =
+        luciactl(fleet, "exec web-1 /tmp/long.sh --yes", &[]).map_or_else(|output| output, |json| json.to_string());
+    assert!(refused.contains("1048576"), "{refused}");
     eventually(server, "! pgrep -x 'sleep|bash|yes' && ! ls /run/lucia-exec* && ! systemctl -a | grep lucia-exec-");
     assert_eq!(sh(server, "systemctl show --value -p NRestarts lucia-node-agent"), "0\n");
 }
