@@ -330,7 +330,7 @@ mod tests {
     fn signed(endpoint: &EndpointCertificate, year: i32) -> String {
         let mut csr = rcgen::CertificateSigningRequestParams::from_pem(endpoint.csr_pem()).unwrap();
         csr.params.not_after = rcgen::date_time_ymd(year, 1, 1);
-        let key = rcgen::KeyPair::generate().unwrap();
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let issuer = rcgen::Issuer::new(rcgen::CertificateParams::default(), key);
         csr.signed_by(&issuer).unwrap().pem()
     }

@@ -18,8 +18,7 @@ use crate::groups::GROUPS;
 use crate::size::Size;
 
 fn run_group(name: &str) -> Result<(), Failure> {
-    // This test is in `deps`, and the programs are above it.
-    let bin = std::env::current_exe()?.ancestors().nth(2).ok_or("the test has no directory")?.to_owned();
+    let bin = lucia_tests::programs::built_dir()?;
     let group = GROUPS.iter().find(|group| group.name == name).ok_or("no such group")?;
     let mut figures = Figures::default();
     group.run(&bin, Size::Tiny, &mut figures)?;

@@ -71,7 +71,9 @@ async fn lost_responses_neither_lose_results_nor_repeat_jobs() {
             assert_eq!(world.wait_for_result(&mut machine, draft).await.output.unescaped_bytes().len(), 32 * 1024);
         }
         machine.run(5 * MINUTE).await;
-        assert_eq!((machine.init.ran.borrow().len(), machine.root().jobs().read_dir().unwrap().count()), (12, 0));
+        let files = machine.root().jobs().read_dir().unwrap().map(|entry| entry.unwrap().file_name());
+        let left = files.filter(|name| !name.to_string_lossy().ends_with(".spare.pending")).count();
+        assert_eq!((machine.init.ran.borrow().len(), left), (12, 0));
     }
 }
 

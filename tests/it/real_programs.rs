@@ -13,10 +13,7 @@ use nix::sched::{CloneFlags, unshare};
 
 /// Returns the directory of the programs, which cargo builds with the workspace's tests.
 pub(crate) fn programs_dir() -> PathBuf {
-    // This test is in `deps`, and the programs are above it.
-    let dir = std::env::current_exe().unwrap().ancestors().nth(2).unwrap().to_owned();
-    assert!(dir.join("luciactl").is_file(), "the programs are not built; run make test");
-    dir
+    lucia_tests::programs::built_dir().unwrap()
 }
 
 /// Takes the `number`th machine from discovery to the end of its installation. The window must be open.

@@ -41,7 +41,7 @@ pub(crate) fn announcement(name: &str, node_key: Option<Fingerprint>) -> Value {
         params.distinguished_name.push(DnType::OrganizationName, NODE_CA_ORGANIZATION);
         params.distinguished_name.push(DnType::CommonName, key.to_string());
     }
-    let ca = params.self_signed(&KeyPair::generate().unwrap()).unwrap().pem();
+    let ca = params.self_signed(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap()).unwrap().pem();
     json!({"protocol": 2, "name": name, "address": "10.9.0.1:9505", "ca_cert_pem": ca, "poll_secret": SECRET, "more": 1})
 }
 
@@ -163,7 +163,10 @@ async fn announcement_waits_for_approval_and_keeps_its_record() {
 #[tokio::test(start_paused = true)]
 async fn no_refusal_asks_for_a_private_key() {
     let (world, valid) = (World::with_registration().await, announcement("edge-1", None));
-    let leaf = CertificateParams::default().self_signed(&KeyPair::generate().unwrap()).unwrap().pem();
+    let leaf = CertificateParams::default()
+        .self_signed(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
+        .unwrap()
+        .pem();
     for (member, value) in [
         ("protocol", json!(1)),
         ("protocol", json!("service_cert_pem")),

@@ -79,8 +79,10 @@ impl PostgresServer {
         let mut ca = rcgen::CertificateParams::default();
         ca.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
         ca.distinguished_name.push(rcgen::DnType::CommonName, "database CA");
-        let (ca, key) =
-            (rcgen::CertifiedIssuer::self_signed(ca, rcgen::KeyPair::generate()?)?, rcgen::KeyPair::generate()?);
+        let (ca, key) = (
+            rcgen::CertifiedIssuer::self_signed(ca, rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?)?,
+            rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?,
+        );
         let names: Vec<String> = names.iter().map(ToString::to_string).collect();
         let certificate = rcgen::CertificateParams::new(names)?.signed_by(&key, &ca)?;
         for (name, pem) in [("data/server.crt", certificate.pem()), ("data/server.key", key.serialize_pem())] {

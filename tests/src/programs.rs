@@ -27,6 +27,16 @@ use crate::sim::Failure;
 /// The name by which nodes reach the controller.
 pub const CONTROLLER_NAME: &str = "controller.test";
 
+/// Returns the directory of the programs, which cargo builds with the workspace's tests, somewhere above them.
+///
+/// # Errors
+/// If they are not built.
+pub fn built_dir() -> Result<PathBuf, Failure> {
+    let test = std::env::current_exe()?;
+    let dir = test.ancestors().find(|dir| dir.join("luciactl").is_file() && dir.join("lucia-controller").is_file());
+    Ok(dir.ok_or("the programs are not built; run make test")?.to_owned())
+}
+
 /// The only place in this crate that starts programs.
 #[expect(clippy::disallowed_methods, reason = "tests and benchmarks drive the built binaries; nothing here is shipped")]
 fn command(program: &Path) -> Command {

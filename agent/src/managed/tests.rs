@@ -161,6 +161,7 @@ impl DaemonFixture {
     fn state_files(&self) -> BTreeMap<String, Vec<u8>> {
         let entries = std::fs::read_dir(self.root().state()).unwrap().map(Result::unwrap);
         entries
+            .filter(|entry| entry.file_name() != "jobs")
             .map(|entry| (entry.file_name().into_string().unwrap(), std::fs::read(entry.path()).unwrap()))
             .filter(|(name, _)| !matches!(name.as_str(), ".lease" | "starts.json" | "status.json"))
             .filter(|(name, _)| !name.ends_with(".spare.pending"))

@@ -221,7 +221,7 @@ mod tests {
         params.distinguished_name.push(DnType::OrganizationName, organization);
         params.distinguished_name.push(DnType::CommonName, common_name);
         params.is_ca = is_ca;
-        params.self_signed(&KeyPair::generate().unwrap()).unwrap().pem()
+        params.self_signed(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap()).unwrap().pem()
     }
 
     #[test]

@@ -52,7 +52,7 @@ fn every_hardening_line_is_explained() {
 const BOUNDS: [(&str, [&str; 5]); 7] = [
     ("lucia-node-contact.service", ["128M", "64", "256", "30s", "500"]),
     ("lucia-node-agent.service", ["128M", "64", "1024", "30s", "500"]),
-    ("lucia-controller.service", ["1280M", "256", "49152", "30s", "2000"]),
+    ("lucia-controller.service", ["75%", "256", "49152", "30s", "2000"]),
     ("lucia-enrollment-worker.service", ["768M", "32", "256", "30s", "500"]),
     ("lucia-relay.service", ["1280M", "64", "2048", "30s", "500"]),
     ("lucia-connector.service", ["768M", "64", "256", "30s", "2500"]),

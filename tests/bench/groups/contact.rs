@@ -83,7 +83,7 @@ async fn enable_registration(fleet: &mut Fleet) -> Result<(), Failure> {
 async fn announce(target: &Dialer) -> Result<StatusCode, Failure> {
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let ca = params.self_signed(&KeyPair::generate()?)?.pem();
+    let ca = params.self_signed(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?)?.pem();
     let body = json!({"protocol": 2, "name": "flood", "address": "127.0.0.1:9505", "ca_cert_pem": ca, "poll_secret": "s".repeat(64)});
     let request = Request::post("/register").header("host", CONTROLLER_NAME).header("content-type", "application/json");
     Ok(target.connect().await?.send_request(request.body(Full::from(body.to_string()))?).await?.status())

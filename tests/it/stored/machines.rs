@@ -22,7 +22,7 @@ const STEPS_MAX: u32 = 6000;
 
 /// Returns the directory of today's programs, which `make test` builds first.
 pub(crate) fn built_programs() -> PathBuf {
-    std::env::current_exe().unwrap().ancestors().nth(2).unwrap().to_owned()
+    lucia_tests::programs::built_dir().unwrap()
 }
 
 /// Runs a script with these arguments, and returns its output.

@@ -526,6 +526,7 @@ impl Machine {
     pub(crate) fn files(&self) -> Vec<(String, Vec<u8>)> {
         let entries = fs::read_dir(self.installed.state()).unwrap().map(|entry| entry.unwrap());
         let mut files: Vec<_> = entries
+            .filter(|entry| entry.file_name() != "jobs")
             .map(|entry| (entry.file_name().into_string().unwrap(), fs::read(entry.path()).unwrap()))
             .filter(|(name, _)| !matches!(name.as_str(), ".lease" | "starts.json" | "status.json"))
             .filter(|(name, _)| !name.ends_with(".spare.pending"))

@@ -34,7 +34,10 @@ impl Ca {
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
         params.not_before = date_time_ymd(2020, 1, 1);
         params.not_after = date_time_ymd(2090, 1, 1);
-        Self(CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap())
+        Self(
+            CertifiedIssuer::self_signed(params, KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
+                .unwrap(),
+        )
     }
 
     fn root(&self) -> chain::Root {
@@ -61,7 +64,7 @@ impl Ca {
     }
 
     fn server_config(&self, params: CertificateParams, verifier: Option<Arc<dyn ClientCertVerifier>>) -> ServerConfig {
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let chain = vec![params.signed_by(&key, &self.0).unwrap().der().clone()];
         let provider = lucia_daemon::tls::crypto_provider();
         let config = ServerConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13, &TLS12]).unwrap();
@@ -136,8 +139,13 @@ async fn revoked_ca_is_rejected_even_on_an_open_connection() {
     let transport_to_server_of = async |year| {
         let mut params = CertificateParams::new(Vec::new()).unwrap();
         (params.is_ca, params.not_before) = (IsCa::Ca(BasicConstraints::Constrained(0)), date_time_ymd(year, 1, 1));
-        let issuing = CertifiedIssuer::signed_by(params, KeyPair::generate().unwrap(), &ca.0).unwrap();
-        let (key, mut leaf) = (KeyPair::generate().unwrap(), CertificateParams::new(vec![NAME.to_owned()]).unwrap());
+        let issuing =
+            CertifiedIssuer::signed_by(params, KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(), &ca.0)
+                .unwrap();
+        let (key, mut leaf) = (
+            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+            CertificateParams::new(vec![NAME.to_owned()]).unwrap(),
+        );
         leaf.distinguished_name.push(DnType::CommonName, NAME);
         let chain = vec![leaf.signed_by(&key, &issuing).unwrap().der().clone(), issuing.der().clone()];
         let provider = lucia_daemon::tls::crypto_provider();

@@ -385,7 +385,7 @@ fn script_is_never_truncated_or_run_against_its_shebang() {
     let world = world();
     let site = Workstation::alice(&world, 1);
     let (file, node) = (site.path("job"), world.node.hostname.as_str());
-    for text in ["", "a\0", "#!/bin/sh -e\n", "#!/usr/bin/perl\n", &"x".repeat(16 * 1024 + 1)] {
+    for text in ["", "a\0", "#!/bin/sh -e\n", "#!/usr/bin/perl\n", &"x".repeat(1024 * 1024 + 1)] {
         site.write("job", text, 0o644);
         site.assert_refused(&["exec", "--node", node, path_arg(&file), "--yes"], 64, "script_invalid");
     }

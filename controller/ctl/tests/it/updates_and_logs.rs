@@ -79,6 +79,8 @@ fn updates_services_and_usage_are_shown() {
     let units = r#"{"services":{"units":{"count":2,"first":[{"name":"backup.service","active":"failed","sub":"failed"},
         {"name":"ssh.service","active":"active","sub":"running","restarts":0,"memoryBytes":4096}]}}}"#;
     let containers = r#"{"containers":{"containers":{"count":1,"first":[{"name":"web","image":"nginx","state":"running","restarts":2}]}}}"#;
+    let package = r#"{"name":"zsh","current":"3","candidate":"4","security":false}"#;
+    let rest = format!(r#"{{"checkUpdates":{{"started":false,"checkedAt":"{now}","packages":[{package}]}}}}"#);
     let (name, view, units) =
         (one.hostname.as_str(), || serve_node(&world, "", &more), || serve_query(one, 200, units));
     let cases: [(&[&str], _, _); 7] = [
@@ -89,7 +91,7 @@ fn updates_services_and_usage_are_shown() {
             0,
         ),
         (&["updates"], vec![serve_updates(&world, "Failed", 0, 60)], 0),
-        (&["updates", "--node", name], vec![view()], 0),
+        (&["updates", "--node", name], vec![view(), serve_query(one, 200, &rest)], 0),
         (&["services", name], vec![units(), view(), serve_query(one, 200, containers)], 0),
         (&["services", name, "--json"], vec![units(), serve_node(&world, "", "")], 0),
         (&["services", "--all"], vec![units(), serve_query(&world.other, 409, refusal("ask_failed"))], 2),

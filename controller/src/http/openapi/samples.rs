@@ -387,7 +387,8 @@ fn jobs() -> Vec<Sample> {
     let container =
         json!({"name": "a", "image": "a", "state": "running", "health": "healthy", "restarts": 1, "project": "a"});
     let answers = json!({
-        "execStatus": {"state": "running", "output": output}, "checkUpdates": {"started": true, "checkedAt": AT},
+        "execStatus": {"state": "running", "output": output, "chunk": "YQ=="},
+        "checkUpdates": {"started": true, "checkedAt": AT, "packages": [{"name": "a", "current": "1", "candidate": "2", "security": true}]},
         "services": {"units": list_of_one(unit)}, "containers": {"containers": list_of_one(container)},
         "logs": {"lines": [{"at": AT, "text": "a"}], "position": "a", "more": true, "restarted": true},
     });

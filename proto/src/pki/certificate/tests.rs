@@ -118,10 +118,10 @@ fn a_chain_made_by_another_library_is_accepted() {
     authority.key_usages = vec![rcgen::KeyUsagePurpose::KeyCertSign];
     authority.distinguished_name = cn("Other Root");
     times(&mut authority, 9000);
-    let root_key = rcgen::KeyPair::generate().unwrap();
+    let root_key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let root = authority.self_signed(&root_key).unwrap();
     let root_issuer = rcgen::Issuer::new(authority.clone(), root_key);
-    let issuing_key = rcgen::KeyPair::generate().unwrap();
+    let issuing_key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     authority.distinguished_name = cn("Other Issuing");
     let issuing = authority.signed_by(&issuing_key, &root_issuer).unwrap();
     let issuer = rcgen::Issuer::new(authority, issuing_key);

@@ -99,12 +99,12 @@ fn revision_that_no_node_can_use_is_deleted() {
         Vec::from_iter(archives.into_iter().chain(["drafted"]).filter(is_stored))
     };
     let revision = serde_json::json!({"archive": Digest::of(b"available"), "order": "0000-0000-0000", "signedAt": story.world.now()});
-    story.report_status(&story.node, Some(serde_json::json!({"state": "healthy", "history": [revision]})));
     for archive in archives {
         let order = story.deploy(archive, &story.node);
         assert_eq!(story.beat(&[]), Some(order));
         story.report_end(order, 0, "");
     }
+    story.report_status(&story.node, Some(serde_json::json!({"state": "healthy", "history": [revision]})));
     story.world.parts.orders.add_draft(story.deploy_draft("drafted", &story.node), ROOT).unwrap();
     story.advance_and_tick(5);
     assert_eq!(stored(&story), ["available", "previous", "current", "drafted"]);
