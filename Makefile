@@ -73,7 +73,7 @@ advisories: ## check the dependencies against the RustSec database; needs the in
 	@tests/setup.sh lint
 	$(DENY) check advisories
 
-bench: build ## run the benchmarks and compare each with its goal; QUICK=1 runs a fifth of the size, ONLY=waiting,agent picks groups
+bench: build ## run the default benchmarks and compare each with its goal; QUICK=1 runs a fifth of the size, ONLY=waiting,agent picks groups
 	$(CARGO) build --release -p lucia-qualification
 	@install -t "$(TARGET)/programs" "$(TARGET)/release/lucia-qualification"
 	$(CARGO) bench --quiet -p lucia-tests --bench figures -- $(if $(filter-out 0,$(QUICK)),--quick) $(if $(ONLY),--only $(ONLY))

@@ -24,7 +24,7 @@ pub(crate) struct Fleet {
     pub(crate) nodes: Vec<SimNode>,
     /// The controller's resident bytes before it had any nodes.
     pub(crate) resident_empty: u64,
-    /// Ticks as often as every node may send a proof, which only a small fleet could exceed.
+    /// Paces rounds of proofs below the limit, which only a small fleet could exceed.
     pub(crate) rounds: Interval,
     pub(crate) worker: Running,
 }

@@ -165,7 +165,7 @@ fn certificate_hash(file: &Value) -> String {
 
 /// One `enroll` call: its status, and what it says that it waits for.
 async fn enroll(dialer: &Dialer, node: &mut SimNode, task_id: &TaskId) -> (u16, Option<String>) {
-    // Under ten proofs a second.
+    // Under the limit of proofs.
     tokio::time::sleep(Duration::from_millis(200)).await;
     let csr_pem = csr::build_node_pem(&node.id, &node.hostname, &node.key);
     let report =

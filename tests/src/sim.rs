@@ -401,16 +401,6 @@ impl SimNode {
         self.next = None;
     }
 
-    /// Asks for a challenge and holds it for the next call.
-    ///
-    /// # Errors
-    /// When no challenge can be obtained.
-    pub async fn hold_challenge(&mut self) -> Result<(), Failure> {
-        let challenge = self.get(Endpoint::NodeChallenge).await?;
-        self.next = Some(challenge);
-        Ok(())
-    }
-
     /// Builds a heartbeat report.
     ///
     /// # Errors

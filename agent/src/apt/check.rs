@@ -7,8 +7,7 @@ use lucia_daemon::failure::Failure;
 use lucia_proto::base::limits::UPDATE_COUNT_MAX;
 use lucia_proto::base::time::Clock as _;
 use lucia_proto::node::heartbeat::{Message, UpdateState, Updates};
-use lucia_proto::node::updates::Package;
-use lucia_proto::node::updates::{UpdateDetail, UpdateGaps};
+use lucia_proto::node::updates::{Package, UpdateDetail, UpdateGaps};
 use lucia_proto::orders::{InstallUpdates, UpdateScope};
 use tokio::time::Instant;
 

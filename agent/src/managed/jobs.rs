@@ -17,7 +17,7 @@ use crate::host::root::Root;
 use crate::host::write_error::{disk_state_unknown, tolerate_write_error};
 use crate::host::{boot, error_chain};
 use crate::orders::inbox::OrderInbox;
-use crate::orders::job::files::{JobFile, JobFiles, OUTPUTS_WAITING_MAX};
+use crate::orders::job::files::{JobFile, JobFiles};
 use crate::orders::job::{Clearance, JobPhase, JobStep, end_by_verdict, next_step, whole_output};
 use crate::orders::job_for_order;
 use crate::orders::record::{OrderRecord, verified_body};
@@ -167,13 +167,13 @@ impl<'a, R: Runner + JobRunner> JobsLoop<'a, R> {
                     });
                     self.apply_verdict(&mut file, trial.as_ref()).await;
                     JobFiles::open_or_create(self.root)?.write(order, &file)?;
-                    self.queue_result_for_upload(order, &file)?;
+                    self.queue_result_for_upload(order, &file);
                 }
                 (JobStep::Report, _) => {
                     if self.apply_verdict(&mut file, trial.as_ref()).await {
                         JobFiles::open_or_create(self.root)?.write(order, &file)?;
                     }
-                    self.queue_result_for_upload(order, &file)?;
+                    self.queue_result_for_upload(order, &file);
                 }
             }
             self.pause = POLL.0;
@@ -255,10 +255,18 @@ impl<'a, R: Runner + JobRunner> JobsLoop<'a, R> {
         }
     }
 
+    fn names_files(&self, job: Job) -> bool {
+        let inbox = self.inbox.borrow();
+        let body = inbox.order_record().and_then(|record| verified_body(record.open_job_order(job.order)?));
+        body.is_some_and(|body| !body.files().is_empty())
+    }
+
     /// The controller can drag a download out, so an order must stay valid until its files are used.
     fn is_withdrawn_before_commit(&self, job: Job) -> bool {
         let certificate = self.shared.certificate.borrow().clone();
-        let Some(certificate) = certificate.filter(|_| job.kind.has_files()) else { return false };
+        let Some(certificate) = certificate.filter(|_| job.kind.has_files() || self.names_files(job)) else {
+            return false;
+        };
         let since_boot = self.shared.clock.since_boot();
         let Clearance::Withdrawn(why) =
             self.inbox.borrow().recheck_job_order(job.order, &certificate.hostname, since_boot)
@@ -301,8 +309,8 @@ impl<'a, R: Runner + JobRunner> JobsLoop<'a, R> {
         Some(page.lines().iter().map(|line| format!("{}\n", line.text)).collect())
     }
 
-    fn queue_result_for_upload(&mut self, order: OrderId, file: &JobFile) -> Result<(), Failure> {
-        let Some(summary) = &file.summary else { return Ok(()) };
+    fn queue_result_for_upload(&mut self, order: OrderId, file: &JobFile) {
+        let Some(summary) = &file.summary else { return };
         let exit_code = summary.exit_code.map(|code| format!(", exit code {code}")).unwrap_or_default();
         tracing::info!("the job for order {} ended: {}{exit_code}", order.verification_code(), summary.end);
         self.start_attempts.remove(&order);
@@ -311,13 +319,9 @@ impl<'a, R: Runner + JobRunner> JobsLoop<'a, R> {
         if file.start.as_ref().is_some_and(|start| installers.iter().any(|kind| start.unit.contains(kind.as_str()))) {
             self.shared.updates.check.notify_one();
         }
-        let mut too_old = None;
         self.shared.outbox.send_modify(|outbox| {
             let place = outbox.ended.partition_point(|(at, _)| *at <= summary.ended_at);
             outbox.ended.insert(place, (summary.ended_at, order));
-            let last_too_old = outbox.ended.len().checked_sub(OUTPUTS_WAITING_MAX + 1);
-            too_old = last_too_old.and_then(|last| outbox.ended.get(last.min(place)).copied());
         });
-        too_old.map_or(Ok(()), |(_, order)| JobFiles::open_or_create(self.root)?.drop_output(order))
     }
 }

@@ -114,11 +114,11 @@ fn drop_acknowledged(
 ) -> Result<(), Failure> {
     shared.outbox.send_modify(|outbox| outbox.answers.retain(|answer| !sent.answers.contains(answer)));
     for &JobResult { order, .. } in sent.results.iter() {
-        // Dequeue first: a queued job without a file would start again.
         if inbox.is_job_queue_full() {
             // The controller has more, once it hears that there is room.
             shared.wake.notify_one();
         }
+        // Dequeue first: a queued job without a file would start again.
         inbox.dequeue_job(&shared.state, order)?;
         JobFiles::open_or_create(root)?.remove(order)?;
         shared.outbox.send_modify(|outbox| outbox.ended.retain(|(_, other)| *other != order));

@@ -85,7 +85,7 @@ async fn download_script(process: &mut JobProcess, file: OrderFile) -> Result<Re
     let (state, began, limit) = (StateDir::open(&process.root)?, Instant::now(), process.job.limits.time);
     let (root, order) = (process.root.clone(), process.job.order);
     let bytes = tokio::select! {
-        bytes = download(&root, &state, order, file) => bytes?,
+        bytes = download(&root, &state, order, file) => bytes??,
         is_stopped = process.wait_for_stop_signal(limit) => {
             return if is_stopped { Ok(Err(JobEnd::Stopped)) } else { Err(Failure::new("the script did not arrive within its time limit")) };
         }
@@ -95,6 +95,8 @@ async fn download_script(process: &mut JobProcess, file: OrderFile) -> Result<Re
     if process.wait_for_stop_signal(Duration::ZERO).await {
         return Ok(Err(JobEnd::Stopped));
     }
+    // Until now, the daemon stops the job if its order expires.
+    process.record_commitment()?;
     process.job.limits.time = limit.saturating_sub(began.elapsed());
     Ok(Ok(bytes))
 }

@@ -28,7 +28,7 @@ use crate::host::status::ORDERS_SHOWN;
 pub const WRITE_HINT: &str =
     "free up disk space for /var/lib/lucia; the controller resends the order with the next heartbeat";
 
-/// Maximum queued or running jobs. Their orders must leave room in the file for orders that stop or revoke.
+/// Maximum open jobs: those whose result is not acknowledged. Their orders must leave room in the file for orders that stop or revoke.
 const QUEUE_MAX: usize = 64;
 /// Bytes of the file that only revocations may use, so that they always fit.
 pub(crate) const REVOCATION_ROOM: usize = REVOCATIONS_MAX * 512;
@@ -102,7 +102,7 @@ pub struct OrderRecord {
     /// The signed order for each state in force.
     states: Vec<SignedOrder>,
     once: Vec<PendingShutdown>,
-    /// Jobs that are queued or running, oldest first.
+    /// Open jobs, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     jobs: Vec<SignedOrder>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -432,7 +432,7 @@ impl OrderRecord {
         }
     }
 
-    /// Returns the orders whose jobs are queued or running, oldest first.
+    /// Returns the orders of the open jobs, oldest first.
     #[must_use]
     pub fn open_job_orders(&self) -> &[SignedOrder] {
         &self.jobs
@@ -444,7 +444,7 @@ impl OrderRecord {
         self.jobs.len() >= QUEUE_MAX
     }
 
-    /// Returns the order of a queued or running job.
+    /// Returns the order of an open job.
     #[must_use]
     pub fn open_job_order(&self, id: OrderId) -> Option<&SignedOrder> {
         self.jobs.iter().find(|order| order.id() == id)

@@ -328,7 +328,7 @@ impl StackJob<'_> {
     async fn fetch_files(&mut self, deploy: &StackDeploy) -> Result<StackFiles, Failure> {
         tracing::info!("downloading {}", format_bytes(deploy.size));
         let files = self
-            .unpack(&download(&self.process.root, &self.state, self.order.id, deploy.file()).await?, deploy.sha256)?;
+            .unpack(&download(&self.process.root, &self.state, self.order.id, deploy.file()).await??, deploy.sha256)?;
         // The controller can drag out the download, and a build runs before the commit.
         wait_for_agent().await?;
         require_still_ordered(self.process, &self.state, OrderKind::Stack).await?;

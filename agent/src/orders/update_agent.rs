@@ -2,10 +2,8 @@
 
 use std::time::Duration;
 
-use lucia_daemon::backoff::Backoff;
 use lucia_daemon::clock::SystemClock;
 use lucia_daemon::failure::{Failure, OrFailed as _};
-use lucia_daemon::random;
 use lucia_proto::base::limits::DOWNLOAD_TIME_MAX;
 use lucia_proto::base::text::{escape, format_bytes};
 use lucia_proto::base::time::{Clock as _, UnixTime};
@@ -16,7 +14,7 @@ use lucia_proto::owners::policy::Rule;
 use lucia_proto::pki::manifest::{Manifest, Release, ReleaseVersion};
 use nix::sys::statvfs::{FsFlags, statvfs};
 
-use super::job::download::connect;
+use super::job::download::download;
 use super::job::process::{JobProcess, RunAsJob};
 use super::job::signers::{require_authorized, wait_for_recent_heartbeat};
 use super::record::issue_time;
@@ -68,10 +66,8 @@ impl RunAsJob for UpdateAgent {
         require_space(&root, archive.size.saturating_add(SPARE_BYTES))?;
 
         process.append_output_line(&format!("Downloading {}.", format_bytes(archive.size)));
-        let (mut client, certificate) = connect(&root, &state)?;
-        let backoff = Backoff::new(u64::from_be_bytes(*random::bytes()?));
         let bytes = tokio::select! {
-            downloaded = client.download(order, archive.file(), &certificate, backoff) => match downloaded {
+            downloaded = download(&root, &state, order, archive.file()) => match downloaded? {
                 Err(error @ DownloadError::TimedOut { .. }) => {
                     let reason = Message::from_str_lossy(&error_chain(&error));
                     return Ok(Some(JobSummary { reason, ..process.build_summary(JobEnd::TimedOut) }));

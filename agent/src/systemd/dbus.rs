@@ -27,8 +27,7 @@ use tokio::net::unix::pipe;
 use tokio::time::timeout;
 use zbus::export::futures_core::Stream as _;
 use zbus::proxy::SignalStream;
-use zbus::{Connection, Proxy, connection};
-use zbus::{Fd, OwnedObjectPath, OwnedVariant, Type, Variant};
+use zbus::{Connection, Fd, OwnedObjectPath, OwnedVariant, Proxy, Type, Variant, connection};
 
 use super::direct::DirectConnection;
 use super::job::{Job, Properties, Sandbox, base_unit_properties, to_micros_value};

@@ -15,8 +15,7 @@ use tokio::net::UnixStream;
 use zbus::message::Type::{Error as ErrorReply, MethodReturn, Signal};
 use zbus::wire::NATIVE_ENDIAN;
 use zbus::wire::serialized::{Context, Data};
-use zbus::{Error, Message, Result};
-use zbus::{OwnedVariant, Type};
+use zbus::{Error, Message, OwnedVariant, Result, Type};
 
 const SOCKET: &str = "/run/systemd/private";
 /// Exists if PID 1 is systemd; see sd_booted(3).

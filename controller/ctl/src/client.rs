@@ -22,8 +22,7 @@ use lucia_people::api::host_api::{EVENTS_WAIT_MAX, HOST_ANSWER_MAX, NodesView};
 use lucia_people::api::jobs::{PROGRESS_WAIT_MAX, ProgressView, QueryForm, QueryView, ResultView};
 use lucia_people::api::labels::{Labels, LabelsView, NodeLabels};
 use lucia_people::api::owner_api::TrustView;
-use lucia_people::api::stacks::ArchiveChunk;
-use lucia_people::api::stacks::NodeStacks;
+use lucia_people::api::stacks::{ArchiveChunk, NodeStacks};
 use lucia_people::api::states::{NodeStates, WORKER_TIME_WAIT_MAX};
 use lucia_people::api::updates::UpdatesView;
 use lucia_people::text::display;
@@ -162,7 +161,7 @@ impl OwnerIdentity {
     }
 
     /// Lets this run sign orders that name `archive`. If it came from the controller, its contents must have been shown.
-    pub(crate) fn accept_revision(&self, archive: LocalFile) {
+    pub(crate) fn accept_order_file(&self, archive: LocalFile) {
         *self.revision.lock().unwrap_or_else(PoisonError::into_inner) = Some(archive.into());
     }
 

@@ -10,13 +10,12 @@ use lucia_people::api::jobs::{NodeProgress, ProgressView, WaitReason};
 use lucia_people::api::labels::Labels;
 use lucia_people::api::order_state::NodeStage;
 use lucia_people::api::scripts::ScriptLine;
-use lucia_people::api::waves::{RolloutView, WAVES_MAX, WaveState, WaveView};
+use lucia_people::api::waves::{RolloutView, WaveState, WaveView};
 use lucia_people::text::display::actor_display_name;
 use lucia_people::text::update_text::{UpdateSections, install_result_sections};
 use lucia_proto::base::ids::NodeId;
-use lucia_proto::base::limits::WHOLE_OUTPUT_MAX;
 use lucia_proto::base::limits::{
-    ORDER_NODES_MAX, SCRIPT_MAX, SCRIPT_MEMORY_DEFAULT_MIB, SCRIPT_MEMORY_MIB, SCRIPT_SECONDS_MAX,
+    ORDER_NODES_MAX, SCRIPT_MAX, SCRIPT_MEMORY_DEFAULT_MIB, SCRIPT_MEMORY_MIB, SCRIPT_SECONDS_MAX, WHOLE_OUTPUT_MAX,
 };
 use lucia_proto::base::text::format_bytes;
 use lucia_proto::node::liveness::Liveness;
@@ -27,6 +26,9 @@ use lucia_proto::orders::{OrderId, OrderKind};
 use super::paging::{DEFAULT_PAGE_ROWS, PagePosition, select_page};
 use super::words::space_separated_labels;
 use super::{PageContext, Tone};
+
+/// The waves that an order's page lists, around the next one.
+const LISTED_WAVES: usize = 20;
 
 /// One page reads at most this many results, and stops once it has this much text. The others get a link.
 const OUTPUTS_MAX: usize = 64;
@@ -166,8 +168,8 @@ impl JobFacts {
     pub(super) fn listed_waves(&self) -> &[ProgressView] {
         let all = self.rollout.as_ref().map_or(&[][..], |rollout| &rollout.waves);
         let next = all.iter().position(|wave| !wave.has_wave_state(WaveState::Started)).unwrap_or(all.len());
-        let end = (next + WAVES_MAX / 2).max(WAVES_MAX).min(all.len());
-        all.get(end.saturating_sub(WAVES_MAX)..end).unwrap_or_default()
+        let end = (next + LISTED_WAVES / 2).max(LISTED_WAVES).min(all.len());
+        all.get(end.saturating_sub(LISTED_WAVES)..end).unwrap_or_default()
     }
 
     pub(super) fn next_unstarted_wave(&self) -> Option<&WaveView> {

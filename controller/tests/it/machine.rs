@@ -1,15 +1,12 @@
 //! A machine's path from first contact to node, over the wire.
 
 use lucia_people::api::calls::PeopleCall;
-use std::time::Duration;
 
-use lucia_daemon::clock::SystemClock;
 use lucia_proto::base::bounded::Version;
 use lucia_proto::base::challenge::{Challenge, NextChallenge};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::{NodeId, RequestId};
 use lucia_proto::base::json;
-use lucia_proto::base::time::Clock as _;
 use lucia_proto::calls::Endpoint;
 use lucia_proto::node::enrollment::{EnrollmentAnswerFile, EnrollmentRequest};
 use lucia_proto::node::first_contact::{Discovered, Grant};
@@ -23,7 +20,6 @@ use lucia_proto::node::report::{
 use lucia_proto::test_support::TestNode;
 
 use crate::site::{RawResponse, Site, request};
-use crate::slow::wait_until;
 
 pub(crate) struct Machine {
     pub(crate) node: TestNode,
@@ -64,12 +60,6 @@ impl Machine {
         machine.certificate = site.ca.issue(&machine.node, site.now());
         let answer = machine.heartbeat(site);
         assert_eq!(answer.status, 200, "{answer:?}");
-        // The limit is ten proofs a second and a fast machine has just used most of them, so give the test a fresh
-        // second.
-        let spent = SystemClock.since_boot();
-        wait_until("the second after the enrolment", || {
-            SystemClock.since_boot() >= spent + Duration::from_millis(1001)
-        });
         machine
     }
 

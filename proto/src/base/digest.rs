@@ -39,7 +39,7 @@ impl Digest {
     /// Returns the next head of a hash chain: the SHA-256 of this value followed by `bytes`.
     #[must_use]
     pub fn next_in_chain(self, bytes: &[u8]) -> Self {
-        Self(Sha256::new().chain_update(self.0).chain_update(bytes).finalize().into())
+        Self::of_parts([&self.0[..], bytes])
     }
 
     /// Reads a value as a person types or pastes it: in either case, with spaces, colons or hyphens between the digits.

@@ -26,12 +26,6 @@ impl JobOutput {
         self.omitted_bytes.saturating_add((self.head.len() + self.tail.len()) as u64)
     }
 
-    /// Returns a copy with all bytes counted as omitted.
-    #[must_use]
-    pub fn without_content(&self) -> Self {
-        Self { omitted_bytes: self.total_bytes(), ..Self::default() }
-    }
-
     /// The bytes, with a line that marks the cut if there is one. Not safe for a terminal.
     #[must_use]
     pub fn unescaped_bytes(&self) -> Vec<u8> {
@@ -136,7 +130,6 @@ mod tests {
                     String::from_utf8(captured.unescaped_bytes()).unwrap().contains(" left out]\n"),
                     expected.1 > 0
                 );
-                assert_eq!(captured.without_content().omitted_bytes, text.len() as u64);
             }
         }
     }

@@ -102,7 +102,7 @@ struct SealedKey {
     key: SealedSecret,
 }
 
-/// Encrypts `contents`, end to end, for the recipients. It opens only for the same `purpose`. `seed` must be 32 fresh random bytes.
+/// Encrypts the concatenation of `contents` for the recipients. It opens only for the same `purpose`. `seed` must be 32 fresh random bytes.
 ///
 /// # Errors
 /// [`EnvelopeError::RecipientCount`], [`EnvelopeError::Encrypt`].

@@ -206,7 +206,10 @@ pub(crate) fn walk(dir: &Path, files: &mut BTreeMap<PathBuf, Vec<u8>>) {
         let name = name.strip_prefix('.').and_then(|rest| rest.strip_suffix(".pending")).unwrap_or(&name);
         if entry.file_type().unwrap().is_dir() {
             walk(&path, files);
-        } else if name != "enrollment-worker.json" && name != "ledger.head" && !name.contains("lease") {
+        } else if name != "enrollment-worker.json" && name != "ledger.head" && !name.contains("lease")
+            // SQLite's readers write to it too.
+            && name != "controller.db-shm"
+        {
             // The file may be being replaced, in which case it differs anyway.
             let bytes = std::fs::read(&path).unwrap_or_default();
             files.insert(path, if name == "ledger.jsonl" { decisions(&bytes) } else { bytes });

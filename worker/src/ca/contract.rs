@@ -53,8 +53,7 @@ pub trait Ca {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Trust {
     /// Just signed by this process, with a key and certificate that were checked against the root at startup. Only the
-    /// certificate's own rules are checked: verifying its two signatures again would cost 2 V and reparsing the issuing
-    /// CA 0.3 V, out of a budget of 2.2 V from CSR to certificate.
+    /// certificate's own rules are checked: verifying its two signatures again would double the cost of issuing it.
     Own,
     /// Signed by another program: rules and chain are checked in full.
     Foreign,

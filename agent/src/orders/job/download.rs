@@ -11,13 +11,14 @@ use lucia_proto::orders::{OrderFile, OrderId};
 use crate::client::Client;
 use crate::client::clock::ServerClock;
 use crate::client::config::TrustConfig;
+use crate::client::download::DownloadError;
 use crate::client::tls::{self, TlsTransport};
 use crate::host::root::Root;
 use crate::host::state::{StateDir, StateFile};
 use crate::identity::key;
 
 /// Returns a client with a connection of its own, so that heartbeats go on, and the node's certificate.
-pub(in crate::orders) fn connect(root: &Root, state: &StateDir) -> Result<(Client<TlsTransport>, String), Failure> {
+fn connect(root: &Root, state: &StateDir) -> Result<(Client<TlsTransport>, String), Failure> {
     let trust = TrustConfig::load(root)?;
     let transport = TlsTransport::new(&trust.config, &tls::client_config(&trust.root, root)?)?;
     let certificate = state.read(StateFile::Certificate)?.ok_or_else(|| Failure::new("the node has no certificate"))?;
@@ -26,14 +27,14 @@ pub(in crate::orders) fn connect(root: &Root, state: &StateDir) -> Result<(Clien
     Ok((client, String::from_utf8(certificate)?))
 }
 
-/// Returns a file that the order names, with its signed size and hash.
+/// Returns a file that the order names, with its signed size and hash. The outer error is this node's own.
 pub(in crate::orders) async fn download(
     root: &Root,
     state: &StateDir,
     order: OrderId,
     file: OrderFile,
-) -> Result<Vec<u8>, Failure> {
+) -> Result<Result<Vec<u8>, DownloadError>, Failure> {
     let ((mut client, certificate), backoff) =
         (connect(root, state)?, Backoff::new(u64::from_be_bytes(*random::bytes()?)));
-    Ok(client.download(order, file, &certificate, backoff).await?)
+    Ok(client.download(order, file, &certificate, backoff).await)
 }

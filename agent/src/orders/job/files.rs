@@ -21,10 +21,7 @@ use serde::{Deserialize, Serialize};
 use crate::host::root::Root;
 use crate::host::state::StateError;
 
-/// Maximum results that keep their output while waiting for the controller.
-pub const OUTPUTS_WAITING_MAX: usize = 64;
 const FILE_MAX: usize = 128 * 1024;
-const _: () = assert!(OUTPUTS_WAITING_MAX * FILE_MAX <= 8 << 20);
 const MODE: u32 = 0o600;
 /// The job files that have room on a full disk. Starts may take only half, so that running jobs can record their ends.
 const POOL_SIZE: usize = 8;
@@ -177,13 +174,6 @@ impl JobFiles {
             written => written,
         };
         Ok(written.map_err(StateError::Write)?)
-    }
-
-    /// Drops the output of a job that has ended, and keeps its end.
-    pub fn drop_output(&self, order: OrderId) -> Result<(), Failure> {
-        let file = self.read(order)?.filter(|file| file.log.is_some() || file.output != file.output.without_content());
-        let without_output = |file: JobFile| JobFile { output: file.output.without_content(), log: None, ..file };
-        file.map_or(Ok(()), |file| self.write(order, &without_output(file)))
     }
 
     /// Removes the file of a job that has left `orders.json`. If a power cut brings it back, the result is sent again.

@@ -3,12 +3,11 @@
 
 use std::time::Duration;
 
-use crate::orders::record::issue_time;
+use crate::orders::record::{issue_time, queued_order};
 use lucia_daemon::clock::{SystemClock, shortened_for_tests};
 use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_proto::base::time::Clock as _;
-use lucia_proto::orders::OrderKind;
-use lucia_proto::orders::{Actor, OrderId};
+use lucia_proto::orders::{Actor, OrderId, OrderKind};
 use lucia_proto::owners::policy::Rule;
 use lucia_proto::pki::bundle::SignedBundle;
 
@@ -17,7 +16,6 @@ use crate::client::config::TrustConfig;
 use crate::host::root::Root;
 use crate::host::state::{StateDir, StateFile};
 use crate::host::status;
-use crate::orders::record::queued_order;
 use crate::owners::policy;
 use crate::owners::stored::CurrentRoster;
 

@@ -12,8 +12,7 @@ use lucia_people::api::scripts::{ScriptName, ScriptView};
 use lucia_people::api::waves::{RolloutView, WaveState};
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
-use lucia_proto::base::limits::SCRIPT_FILE_MAX;
-use lucia_proto::base::limits::{ORDER_LIFETIME_MAX, SCRIPT_MEMORY_MIB};
+use lucia_proto::base::limits::{ORDER_LIFETIME_MAX, SCRIPT_FILE_MAX, SCRIPT_MEMORY_MIB};
 use lucia_proto::base::names::BadAccountName;
 use lucia_proto::base::text::{escape, pluralize};
 use lucia_proto::orders::{
@@ -28,9 +27,8 @@ use crate::client::OwnerIdentity;
 use crate::orders::confirmed::Confirmations;
 use crate::orders::follow::{JobFollower, OutputForm, WaitMode};
 use crate::orders::job_targets::{JobOptions, JobTargets};
-use crate::orders::order;
-use crate::orders::rollout;
 use crate::orders::sign::{self, SignError};
+use crate::orders::{order, rollout};
 use crate::output::print_note;
 use crate::problem::{FAILED, Failure, NOT_FOUND, USAGE, problems};
 use crate::select::prefix::IdPrefix;
@@ -180,7 +178,7 @@ async fn submit_script(session: &Session, args: &ExecArgs) -> Result<Draft, Fail
         |_| {
             let file = LocalFile::new("the script".to_owned(), script.into_bytes());
             let named = OrderScript::File(file.listed);
-            me.accept_revision(file);
+            me.accept_order_file(file);
             named
         },
         OrderScript::Inline,

@@ -313,7 +313,7 @@ async fn review_and_sign_order(
         // The typed code says nothing about the nodes of the other waves.
         let release = release_option(draft.head().kind);
         print_note(&format!(
-            "--yes signs only this wave. To read and sign the others, run: luciactl sign {code}{release}"
+            "--yes signs only this order's waves. To read and sign the others, run: luciactl sign {code}{release}"
         ));
     }
     if view.signatures.iter().any(|signature| signature.owner == *me.id()) {

@@ -27,6 +27,6 @@ pub(crate) async fn review_script_file(
     let width = terminal::stderr_width();
     let quoted = quote_script(text).into_iter().flat_map(|line| fold_script_line(line, width));
     write_stderr(&Vec::from_iter(["The order's script file:".to_owned()].into_iter().chain(quoted)))?;
-    me.accept_revision(file);
+    me.accept_order_file(file);
     Ok(())
 }

@@ -70,6 +70,6 @@ pub(crate) async fn review_draft(
         let command = format!("luciactl stack export {name} DIR --revision {}", revision.id);
         print_note(&format!("Secret files can change what the stack runs. To read them, run: {command}"));
     }
-    me.accept_revision(LocalFile::new("the revision".to_owned(), revision.archive));
+    me.accept_order_file(LocalFile::new("the revision".to_owned(), revision.archive));
     Ok(())
 }

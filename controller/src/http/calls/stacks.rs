@@ -16,7 +16,6 @@ pub(super) async fn list_stacks(state: &AppState, request: &CheckedCall<'_>) -> 
 
 pub(super) async fn read_archive(state: &AppState, request: &CheckedCall<'_>) -> Result<ArchiveChunk, Refusal> {
     let (code, offset) = (request.path_code()?.clone(), request.query_params()?.parse_after_cursor()?.unwrap_or(0));
-    let bytes =
-        run_blocking(state, move |parts| parts.orders.read_stack_archive(&code, offset, CHUNK_MAX as u64)).await?;
+    let bytes = run_blocking(state, move |parts| parts.orders.read_order_file(&code, offset, CHUNK_MAX as u64)).await?;
     Ok(ArchiveChunk { bytes: Base64::truncated(&bytes) })
 }

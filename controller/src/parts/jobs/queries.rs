@@ -109,7 +109,7 @@ const fn needed_feature(query: &QueryBody) -> Option<(&'static str, &'static str
         QueryBody::Logs(Logs { grep: Some(_), .. }) => Some((
             LOG_SEARCH,
             "Nothing was searched: the node's agent is too old for that. Update it with luciactl agents update, or \
-             search its last lines yourself: luciactl logs NODE -n 5000 | grep -i TEXT",
+             search the log yourself: luciactl logs NODE -n all | grep -i TEXT",
         )),
         QueryBody::ExecStatus(ExecStatus { offset: Some(_), .. }) => Some((
             WHOLE_OUTPUT,

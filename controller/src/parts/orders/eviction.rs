@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lucia_people::api::waves::WAVES_MAX;
+use lucia_people::api::waves::UNSHARED_WAVES_MAX;
 use lucia_proto::base::bounded::Label;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
@@ -152,9 +152,9 @@ impl OrderBook {
         }
     }
 
-    /// A rollout's orders are all drafted before the first is signed, so those beyond [`WAVES_MAX`] raise the limit.
+    /// A rollout's orders are all drafted before the first is signed, so those beyond [`UNSHARED_WAVES_MAX`] raise the limit.
     fn draft_limit_for(&self, new: &TrackedOrder) -> usize {
-        let extra_waves = new.row.wave.as_ref().map_or(0, |wave| wave.orders.len().saturating_sub(WAVES_MAX));
+        let extra_waves = new.row.wave.as_ref().map_or(0, |wave| wave.orders.len().saturating_sub(UNSHARED_WAVES_MAX));
         let mut drafts_of_others: BTreeMap<&Label, usize> = BTreeMap::new();
         for entry in
             self.all().filter(|entry| entry.row.signed_at.is_none() && entry.row.drafted_by != new.row.drafted_by)

@@ -55,7 +55,7 @@ impl Orders {
     ///
     /// # Errors
     /// `draft_not_found`, also for another kind of order; `not_found` if the archive is gone.
-    pub fn read_stack_archive(&self, code: &VerificationCode, offset: u64, max_bytes: u64) -> Result<Vec<u8>, Refusal> {
+    pub fn read_order_file(&self, code: &VerificationCode, offset: u64, max_bytes: u64) -> Result<Vec<u8>, Refusal> {
         let body = lock(&self.book).find_including_archive(code)?.map(|entry| entry.body.clone());
         let named =
             body.filter(|body| matches!(body, Body::Stack(_) | Body::Exec(_))).and_then(|body| body.files().pop());

@@ -374,15 +374,6 @@ impl PeopleCall {
             Never | OwnCode => None,
         }
     }
-
-    /// Returns the required role; `None` for unauthenticated calls.
-    #[must_use]
-    pub const fn required_role(self) -> Option<Role> {
-        match self.member_access() {
-            Some(person) => Some(person.role),
-            None => None,
-        }
-    }
 }
 
 #[cfg(test)]

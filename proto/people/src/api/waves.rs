@@ -1,6 +1,6 @@
 //! Rollouts: a job in waves. The controller holds each wave back until its turn.
 //!
-//! Each wave is an order. Beyond [`WAVES_MAX`], consecutive waves share one, so that their number has no limit.
+//! Each wave is an order. Beyond [`UNSHARED_WAVES_MAX`], consecutive waves share one, so that their number has no limit.
 
 use std::collections::BTreeSet;
 use std::str::FromStr;
@@ -19,7 +19,7 @@ use crate::api::order_state::{DraftState, JobVerdict, NodeStage};
 pub use crate::api::wave_view::{WaveState, WaveView};
 
 /// Up to this many waves have an order each.
-pub const WAVES_MAX: usize = 20;
+pub const UNSHARED_WAVES_MAX: usize = 20;
 /// The maximum number of nodes in a rollout.
 pub const ROLLOUT_NODES_MAX: usize = 40 * ORDER_NODES_MAX;
 /// The maximum number of orders in the largest rollout.
@@ -29,7 +29,7 @@ pub const ROLLOUT_BODY_MAX: usize = 1024 * 1024;
 /// The time that a rollout's usual lifetime allows for each wave. Enough for a slow reboot.
 const WAVE_USUAL: Duration = Duration::from_secs(15 * 60);
 
-const _: () = assert!(WAVES_MAX <= DRAFTS_UNSIGNED_PER_PERSON_MAX);
+const _: () = assert!(UNSHARED_WAVES_MAX <= DRAFTS_UNSIGNED_PER_PERSON_MAX);
 
 /// Why a rollout cannot be planned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
@@ -117,7 +117,8 @@ pub fn plan_orders<T: Clone + Ord>(
     let waves: Vec<_> = std::iter::once(head).chain(rest.chunks(later_size.node_count(nodes.len()))).collect();
     let mut orders: Vec<Vec<(T, u16)>> = Vec::new();
     for wave in &waves {
-        let shared = orders.pop_if(|last| waves.len() > WAVES_MAX && last.len() + wave.len() <= ORDER_NODES_MAX);
+        let shared =
+            orders.pop_if(|last| waves.len() > UNSHARED_WAVES_MAX && last.len() + wave.len() <= ORDER_NODES_MAX);
         let mut order = shared.unwrap_or_default();
         let number = order.last().map_or(0, |(_, former)| former + 1);
         order.extend(wave.iter().map(|node| (node.clone(), number)));
@@ -134,7 +135,7 @@ pub fn plan_orders<T: Clone + Ord>(
 /// Shared orders are more than half full, except for the first and the last.
 const fn max_orders(node_count: usize) -> usize {
     let needed = 2 + node_count / (ORDER_NODES_MAX / 2 + 1);
-    if needed > WAVES_MAX { needed } else { WAVES_MAX }
+    if needed > UNSHARED_WAVES_MAX { needed } else { UNSHARED_WAVES_MAX }
 }
 
 const fn check_size(order_count: usize, node_count: usize) -> Result<(), BadPlan> {

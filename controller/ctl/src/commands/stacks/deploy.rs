@@ -295,7 +295,7 @@ impl<'a> ShownDeploy<'a> {
         let (sha256, size, labels) = (archive.listed.sha256, archive.listed.size, self.args.labels());
         let (roll_back, has_marks) = (!no_rollback, !self.files.options.secret_paths.is_empty());
         let action = action(StackDeploy { sha256, size, labels, pull, roll_back, overwrite, adopt, has_marks });
-        me.accept_revision(archive);
+        me.accept_order_file(archive);
         let hosts = self.hosts.iter().filter(|host| self.targets.contains(&host.node_id));
         let body = build_order(&self.name, action, timeout, &self.readers, hosts)?;
         self.targets.submit(session, me, &body, "", &BTreeSet::new()).await
@@ -405,7 +405,7 @@ pub(crate) async fn deploy_again(
         adopt: false,
         has_marks,
     };
-    me.accept_revision(archive);
+    me.accept_order_file(archive);
     let body = build_order(name, StackAction::Deploy(action), DEFAULT_TIMEOUT_SECONDS, &readers, hosts.iter())?;
     let warning = format!(
         "These are the files of revision {id}, the last deploy to the old node, even if that was rolled back or stopped."

@@ -131,7 +131,7 @@ fn format_group(group: &StackGroup<'_>, show_all: bool) -> String {
 pub(super) async fn show_history(session: &Session, args: &ShowStackArgs) -> Result<(), Failure> {
     let hosts = fetch_hosts(session, Some(&args.name), &args.nodes).await?;
     session.out.print(&hosts, || {
-        // Newest first. Each wave has its own order, and any of them names the revision.
+        // Newest first. A rollout has several orders, and any of them names the revision.
         let mut rows = BTreeMap::<_, (_, Vec<_>)>::new();
         for (host, stack) in hosts.iter().filter_map(|host| Some((host, host.stack(&args.name)?))) {
             for one in stack.revision.iter().chain(stack.other_revisions()) {

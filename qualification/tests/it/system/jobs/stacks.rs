@@ -298,6 +298,26 @@ fn check_removal(fleet: &Quickstart, server: &Node) {
 }
 
 #[test]
+fn large_stack_arrives_whole_and_changes_are_seen() {
+    on_both_suites("large-stack", 1, |fleet| {
+        let server = &fleet.servers["web-1"];
+        prepare_node(fleet, server);
+        let (files, mebibytes) = lucia_proto::test_support::soak::rounds((1100, 20), (9998, 255));
+        let write = format!(
+            "set -e; mkdir /tmp/large; cd /tmp/large; seq {files} | split -l 1 -a 4 - file-; head -c {mebibytes}M /dev/urandom >blob
+            echo 'services: {{web: {{image: \"app:1\", pull_policy: never, network_mode: none, stop_signal: KILL, command: sleep 3600}}}}' >compose.yaml"
+        );
+        sh(&fleet.laptop, &write);
+        assert_ends(fleet, &order(fleet, "stack deploy /tmp/large --node web-1", &[]), "done 0", "healthy");
+        let sum = |dir: &str| format!("cd {dir}; cat blob file-* | sha256sum");
+        assert_eq!(sh(server, &sum("/var/lib/lucia/stacks/large")), sh(&fleet.laptop, &sum("/tmp/large")));
+        sh(server, "printf changed | dd of=/var/lib/lucia/stacks/large/blob bs=1M seek=19 conv=notrunc");
+        eventually(&fleet.site, "luciactl stack show large | grep blob");
+        assert_eq!(sh(server, "systemctl show --value -p NRestarts lucia-node-agent"), "0\n");
+    });
+}
+
+#[test]
 fn stack_is_deployed_rolled_back_and_removed() {
     on_both_suites("stacks", 1, |fleet| {
         let server = &fleet.servers["web-1"];
