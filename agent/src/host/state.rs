@@ -368,6 +368,9 @@ impl StateDir {
     pub fn replace_json_using_reserve(&self, file: StateFile, value: &impl Serialize) -> Result<(), StateError> {
         debug_assert!(RESERVED.contains(&file));
         let (dir, text) = (self.writable_dir()?, file.to_json(value)?);
+        if self.rewrite_if_pooled(file, text.as_bytes())? {
+            return Ok(());
+        }
         dir.replace_using_reserve(&file.file_name()?, text.as_bytes(), MODE).map_err(StateError::Write)
     }
 
@@ -417,7 +420,17 @@ impl StateDir {
     /// # Errors
     /// [`StateError::Write`], [`StateError::ReadOnly`].
     pub fn replace(&self, file: StateFile, bytes: &[u8]) -> Result<(), StateError> {
+        if self.rewrite_if_pooled(file, bytes)? {
+            return Ok(());
+        }
         self.writable_dir()?.replace(&file.file_name()?, bytes, MODE).map_err(StateError::Write)
+    }
+
+    fn rewrite_if_pooled(&self, file: StateFile, bytes: &[u8]) -> Result<bool, StateError> {
+        if file != StateFile::Orders {
+            return Ok(false);
+        }
+        self.writable_dir()?.rewrite_if_pooled(&file.file_name()?, bytes, &script_pool()).map_err(StateError::Write)
     }
 
     /// Replaces several files in the given order, waiting for the disk only once.

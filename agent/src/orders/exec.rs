@@ -21,9 +21,13 @@ use crate::keys::passwd::{self, LocalAccount};
 use crate::owners::policy;
 use crate::systemd::job::{JobLimits, Sandbox};
 
+/// How long a script that is a file may take to arrive.
+const DOWNLOAD_TIME: Duration = Duration::from_secs(600);
+
 impl RunAsJob for Exec {
     fn unit_limits(&self) -> JobLimits {
-        let time = Duration::from_secs(self.timeout_seconds.into());
+        let download = if self.script.inline_text().is_some() { Duration::ZERO } else { DOWNLOAD_TIME };
+        let time = Duration::from_secs(self.timeout_seconds.into()) + download;
         JobLimits {
             sandbox: Sandbox::Script { memory_mib: self.memory_mib.unwrap_or(SCRIPT_MEMORY_DEFAULT_MIB) },
             time,
@@ -80,14 +84,15 @@ impl RunAsJob for Exec {
     }
 }
 
-/// Returns the script, or how the job ended first. The download counts toward the job's time.
+/// Returns the script, or how the job ended first.
 async fn download_script(process: &mut JobProcess, file: OrderFile) -> Result<Result<Vec<u8>, JobEnd>, Failure> {
-    let (state, began, limit) = (StateDir::open(&process.root)?, Instant::now(), process.job.limits.time);
+    let (state, deadline) = (StateDir::open(&process.root)?, Instant::now() + DOWNLOAD_TIME);
+    let too_late = || Failure::new("the script did not arrive in 10 minutes; check the connection, and order it again");
     let (root, order) = (process.root.clone(), process.job.order);
     let bytes = tokio::select! {
         bytes = download(&root, &state, order, file) => bytes??,
-        is_stopped = process.wait_for_stop_signal(limit) => {
-            return if is_stopped { Ok(Err(JobEnd::Stopped)) } else { Err(Failure::new("the script did not arrive within its time limit")) };
+        is_stopped = process.wait_for_stop_signal(DOWNLOAD_TIME) => {
+            return if is_stopped { Ok(Err(JobEnd::Stopped)) } else { Err(too_late()) };
         }
     };
     // The controller can drag out the download.
@@ -95,9 +100,13 @@ async fn download_script(process: &mut JobProcess, file: OrderFile) -> Result<Re
     if process.wait_for_stop_signal(Duration::ZERO).await {
         return Ok(Err(JobEnd::Stopped));
     }
+    // The unit would end the script before its own time is up.
+    if Instant::now() > deadline {
+        return Err(too_late());
+    }
     // Until now, the daemon stops the job if its order expires.
     process.record_commitment()?;
-    process.job.limits.time = limit.saturating_sub(began.elapsed());
+    process.job.limits.time = process.job.limits.time.saturating_sub(DOWNLOAD_TIME);
     Ok(Ok(bytes))
 }
 

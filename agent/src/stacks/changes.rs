@@ -13,7 +13,7 @@ use lucia_proto::base::limits::STACK_BYTES_MAX;
 use lucia_proto::stacks::names::StackName;
 use lucia_proto::stacks::status::{ChangedFile, FileChange};
 
-use super::directory::FileRecord;
+use super::directory::DeployedFiles;
 use super::stored::{StateFile as _, list_stacks, open_state};
 use crate::host::root::Root;
 
@@ -34,8 +34,8 @@ impl FileComparison {
     pub(super) fn repeat(self, root: &Root) -> Self {
         let mut next = Self::default();
         for name in list_stacks(root) {
-            let record = open_state(root, &name).and_then(|state| FileRecord::read(&state)).ok().flatten();
-            let Some(record) = record.filter(|record| !record.has_open_change()) else { continue };
+            let record = open_state(root, &name).and_then(|state| DeployedFiles::read(&state)).ok().flatten();
+            let Some(record) = record.filter(|record| record.change.is_none()) else { continue };
             let top = record.adopted.as_ref().map_or_else(|| root.stacks().join(name.as_str()), PathBuf::from);
             let tree = top.canonicalize().ok().and_then(|top| FileTree::open(top.to_str()?).ok());
             let mut changed = Vec::new();

@@ -55,8 +55,8 @@ pub(super) struct FileRecord {
 
 impl StateFile for FileRecord {
     const NAME: &'static str = "files.json";
-    /// Twice what the most files with the longest paths need.
-    const BYTES_MAX: usize = 128 << 20;
+    /// Room for an open change of the most files with the longest paths.
+    const BYTES_MAX: usize = 80 << 20;
     const LOSS: &'static str = "will replace no file that differs";
 
     /// Version 0.4 did not record which files an adopted directory had before.
@@ -75,6 +75,26 @@ impl StateFile for FileRecord {
 impl FileRecord {
     pub(super) const fn has_open_change(&self) -> bool {
         self.change.is_some()
+    }
+}
+
+/// What the daemon reads of `files.json`. It has too little memory for an open change of the largest stack.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct DeployedFiles {
+    schema_version: Version<2>,
+    pub(super) deployed: BTreeMap<StackPath, DeployedFile>,
+    #[serde(skip_serializing)]
+    pub(super) change: Option<serde::de::IgnoredAny>,
+    pub(super) adopted: Option<String>,
+}
+
+impl StateFile for DeployedFiles {
+    const NAME: &'static str = FileRecord::NAME;
+    const BYTES_MAX: usize = FileRecord::BYTES_MAX;
+
+    fn migrate(record: &mut Value) {
+        FileRecord::migrate(record);
     }
 }
 

@@ -77,6 +77,10 @@ pub(super) trait StateFile: Serialize + DeserializeOwned {
         let (name, format) = (FileName::new(Self::NAME)?, FormatVersion::in_schema_version_field(Self::FORMAT));
         let bytes = state.read_versioned(&name, Self::BYTES_MAX as u64, FileRules::private(), format)?.into_bytes();
         let parse = |bytes: Vec<u8>| {
+            // A `Value` takes several times the memory, so only a file of format 1 becomes one.
+            if let Ok(current) = serde_json::from_slice(&bytes) {
+                return Some(current);
+            }
             let mut value: Value = serde_json::from_slice(&bytes).ok()?;
             if let Some(version) = value.get_mut("schemaVersion").filter(|version| **version == 1) {
                 *version = Self::FORMAT.into();

@@ -39,6 +39,10 @@ pub(crate) fn read_file_or_stdin(file: &Path, max_bytes: usize, description: &st
     } else {
         File::open(file).and_then(|file| file.take(max as u64).read_to_end(&mut bytes))
     };
+    // The cut may be inside a character, and the caller must see a text that is too long.
+    if bytes.len() == max {
+        return Ok(String::from_utf8_lossy(&bytes).into_owned());
+    }
     read.and_then(|_| text_file::decode(&bytes)).map_err(|error| invalid_file_error(file, error))
 }
 

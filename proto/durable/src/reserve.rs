@@ -110,6 +110,23 @@ impl PrivateDir {
         self.sync_directory("pool/dir-sync", &path)
     }
 
+    /// Replaces a file that has room which `pool` lacks, and returns whether it did. Call it before any other write of
+    /// such a file, which would free that room for whatever is filling the disk.
+    ///
+    /// # Errors
+    /// As [`PrivateDir::replace`].
+    pub fn rewrite_if_pooled(&self, name: &FileName, bytes: &[u8], pool: &[FileName]) -> Result<bool, WriteError> {
+        let (own, needed) = (self.unshared_bytes(name.as_str()), bytes.len() as u64);
+        let mut rooms = pool.iter().map(|slot| self.reserved_bytes(slot));
+        if own < needed || rooms.clone().all(|room| room >= own) || rooms.all(|room| room < needed) {
+            return Ok(false);
+        }
+        match self.write_into_pool(name, bytes, false, pool) {
+            Err(WriteError::Full { .. }) => Ok(false),
+            written => written.map(|()| true),
+        }
+    }
+
     /// Removes a file without waiting for the disk, so a power cut may bring it back. If `pool` lacks room, it gets the file's.
     ///
     /// # Errors
@@ -242,6 +259,22 @@ mod tests {
             assert_eq!(pool.each_ref().map(|slot| dir.reserved_bytes(slot)), [8192; 2]);
         }
         assert!(matches!(dir.write_into_pool(&job, &[0; 8193], true, &pool), Err(WriteError::Full { .. })));
+    }
+
+    #[test]
+    fn file_keeps_the_pools_room_until_the_pool_is_whole() {
+        let (_scratch, dir, pool) = reserved();
+        let file = FileName::new("orders").unwrap();
+        dir.replace(&file, b"small", 0o600).unwrap();
+        assert!(!dir.rewrite_if_pooled(&file, b"a", &pool).unwrap());
+        dir.write_into_pool(&file, b"full", false, &pool).unwrap();
+        for text in ["one", "two", "three"] {
+            assert!(dir.rewrite_if_pooled(&file, text.as_bytes(), &pool).unwrap());
+            assert_eq!(fs::read_to_string(dir.entry_path(&file)).unwrap(), format!("{text:8192}"));
+            assert!(pool.iter().any(|slot| dir.reserved_bytes(slot) == 8192));
+        }
+        dir.set_reserve(&pool.clone().map(|slot| (slot, 8192))).unwrap();
+        assert!(!dir.rewrite_if_pooled(&file, b"a", &pool).unwrap());
     }
 
     #[test]

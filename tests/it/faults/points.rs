@@ -232,7 +232,7 @@ pub(crate) const WRITES: &[(&str, usize)] = &[
     ("agent/src/ending/cleanup.rs", 1),
     // agent/src/managed/tests/owners/removal.rs walks them, and proto/durable/src/reserve.rs the steps on a full disk.
     ("agent/src/ending/mod.rs", 8),
-    ("agent/src/host/state.rs", 15),
+    ("agent/src/host/state.rs", 18),
     ("agent/src/host/status.rs", 2),
     // For releases and their trials, agent/src/release/store/tests.rs walks them.
     ("agent/src/host/target.rs", 2),
@@ -415,6 +415,7 @@ fn is_write(line: &str, next: &str) -> bool {
         ".remove_key_backups(",
         ".replace_unsynced(",
         ".write_into_pool(",
+        ".rewrite_if_pooled(",
         ".remove_into_pool(",
         ".replace_all(",
         ".replace_like(",

@@ -162,14 +162,17 @@ impl JobFiles {
     }
 
     fn store(&self, order: OrderId, file: &JobFile, is_new: bool) -> Result<(), Failure> {
-        let (name, mut bytes) = (job_file_name(order, "json")?, json::to_string(file)?.into_bytes());
+        let (name, bytes) = (job_file_name(order, "json")?, json::to_string(file)?.into_bytes());
+        // A smaller spare is one that the daemon may be growing.
+        let padded = || [bytes.as_slice(), &vec![b' '; FILE_MAX.saturating_sub(bytes.len())]].concat();
+        if !is_new && self.0.rewrite_if_pooled(&name, &padded(), &pool()).map_err(StateError::Write)? {
+            return Ok(());
+        }
         let write = if is_new { PrivateDir::create_new } else { PrivateDir::replace };
         let written = match write(&self.0, &name, &bytes, MODE) {
             Err(WriteError::Full { .. }) => {
-                // A smaller spare is one that the daemon may be growing.
-                bytes.resize(bytes.len().max(FILE_MAX), b' ');
                 let slots = pool().split_off(if is_new { POOL_SIZE / 2 } else { 0 });
-                self.0.write_into_pool(&name, &bytes, is_new, &slots)
+                self.0.write_into_pool(&name, &padded(), is_new, &slots)
             }
             written => written,
         };

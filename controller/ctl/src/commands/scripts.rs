@@ -7,7 +7,7 @@ use lucia_people::api::calls::PeopleCall;
 use lucia_people::api::scripts::{ScriptForm, ScriptName, ScriptView, ScriptsView, SeenScript};
 use lucia_people::text::display;
 use lucia_people::text::table::{Screen, plain_cell, render_table_or_message};
-use lucia_proto::base::limits::SCRIPT_MAX;
+use lucia_proto::base::limits::SCRIPT_FILE_MAX;
 use lucia_proto::base::text::{escape, format_bytes};
 use lucia_proto::orders::{BadScript, Interpreter, MisleadingText, Script, quote_lines, script_text};
 
@@ -22,6 +22,7 @@ problems! {
     /// Why a script cannot be used.
     pub(crate) enum ScriptError {
         Invalid(why: BadScript) = "script_invalid", USAGE, ["{why}"];
+        TooLongToSave(why: BadScript) = "script_invalid", USAGE, ["{why}"], ["run it from its file instead: luciactl exec NODE FILE"];
         Shebang(line: String) = "script_invalid", USAGE,
             ["cannot run \"#!{}\": nodes run scripts with sh, bash or python3, without options.", escape(line)],
             ["Move options into the script (for example, set -e), or ignore that line with --interpreter."];
@@ -78,7 +79,8 @@ pub(super) async fn run_script_command(session: &Session, args: ScriptVerb) -> R
     let (client, out) = (&session.client, session.out);
     match args {
         ScriptVerb::Save { name, file, interpreter, force } => {
-            let script = Script::new(read_script(&file, SCRIPT_MAX)?.as_bytes()).map_err(ScriptError::Invalid)?;
+            let script =
+                Script::new(read_script(&file, SCRIPT_FILE_MAX)?.as_bytes()).map_err(ScriptError::TooLongToSave)?;
             let interpreter = choose_interpreter(script.as_str(), interpreter)?;
             let seen = client.identity().filter(|_| !force).map(|me| {
                 let known = Confirmations::load(me).unwrap_or_default().scripts.remove(&name);

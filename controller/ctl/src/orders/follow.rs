@@ -99,7 +99,7 @@ impl WaitMode {
                 | WaitReason::Stopped
                 | WaitReason::Obstacle,
             ) => node.stage == NodeStage::Waiting,
-            Some(WaitReason::Unsigned | WaitReason::Wave) | None => false,
+            Some(WaitReason::Unsigned | WaitReason::Wave | WaitReason::QueueFull) | None => false,
         };
         !node.stage.is_finished()
             && (self == Self::All || (self == Self::Reachable && !unreachable && offline_for < OFFLINE_MAX))
@@ -202,7 +202,9 @@ impl<'a> JobFollower<'a> {
             let (mut is_last, mut is_blocked) = (true, false);
             for node in &view.nodes {
                 let seen = last_online.entry(node.node_id.clone()).or_insert(view.server_time);
-                if node.waiting.is_none_or(|reason| matches!(reason, WaitReason::Unsigned | WaitReason::Wave)) {
+                if node.waiting.is_none_or(|reason| {
+                    matches!(reason, WaitReason::Unsigned | WaitReason::Wave | WaitReason::QueueFull)
+                }) {
                     *seen = view.server_time;
                 }
                 let waits = self.wait.waits_for(node, view.server_time.since(*seen));

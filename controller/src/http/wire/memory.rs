@@ -27,8 +27,6 @@ pub(super) const PENDING_HEADERS_MAX: usize = 512;
 const KIB: usize = 1024;
 /// The unit's `MemoryMax=`, in percent of the host's memory.
 const UNIT_PERCENT: u64 = 75;
-/// The memory that the smallest default fleet needs in the worst case. A smaller host still gets that fleet.
-const MEMORY_MIN: usize = 1280 * KIB * KIB;
 
 /// The TLS write buffer.
 pub(crate) const TLS_OUT: usize = 16 * KIB;
@@ -102,11 +100,11 @@ impl HostRoom {
         let container = fs::read_to_string("/sys/fs/cgroup/memory.max").ok().and_then(|max| max.trim().parse().ok());
         let memory = usize::try_from(container.unwrap_or(unit).min(unit)).unwrap_or(usize::MAX);
         let open_files = getrlimit(Resource::RLIMIT_NOFILE).map_or(u64::MAX, |(soft, _)| soft);
-        Self { memory: memory.max(MEMORY_MIN), open_files }
+        Self { memory, open_files }
     }
 
     /// Parses settings. Unless they limit the machines, the limit is the largest that leaves a fifth of the memory
-    /// free in the worst case.
+    /// free in the worst case, and at least [`MACHINES_DEFAULT`].
     ///
     /// # Errors
     /// See [`Config::parse`].
@@ -162,6 +160,7 @@ mod tests {
     /// The unit, as it is shipped.
     const UNIT: &str = include_str!("../../../../systemd/lucia-controller.service");
 
+    const MEMORY_MIN: usize = 1280 << 20;
     const SMALLEST: HostRoom = HostRoom { memory: MEMORY_MIN, open_files: 49_152 };
 
     #[test]

@@ -76,7 +76,7 @@ impl Jobs {
             .fleet
             .delivery_wait_reason(node, false, |features| features.has(REQUESTS) && features.has(kind.as_str()))
         {
-            None => {}
+            None | Some(WaitReason::QueueFull) => {}
             Some(WaitReason::OldAgent) => return Err(query_refusal(kind, QueryRefusal::Unknown)),
             Some(WaitReason::Frozen) => return Err(query_refusal(kind, QueryRefusal::Frozen)),
             Some(

@@ -198,5 +198,9 @@ impl Orders {
             .or_else(|| entry.row.signed_at.is_none().then_some(WaitReason::Unsigned))
             .or_else(|| entry.withholds_from(node).then_some(WaitReason::Wave))
             .or_else(|| self.state_problem(entry, node, stage).map(|_| WaitReason::Obstacle))
+            .or_else(|| {
+                let is_undelivered = stage == NodeStage::Waiting && entry.kind().is_job();
+                (is_undelivered && self.fleet.is_job_queue_full(node)).then_some(WaitReason::QueueFull)
+            })
     }
 }

@@ -81,13 +81,16 @@ impl Orders {
         self.files.add_chunk(file, offset, bytes, now).map_err(upload_refusal)
     }
 
+    /// Returns the files of open orders, and the revisions that nodes run or can return to.
     fn needed_files(&self, book: &OrderBook, now: UnixTime) -> BTreeSet<OrderFile> {
         let node_exists = |node: &NodeId| self.fleet.contains_node(node);
         let revisions = revisions_in_use(book, node_exists);
         let is_needed = |entry: &&TrackedOrder| {
             revisions.contains(&entry.id) || (may_need_files(entry, now) && !entry.is_finished(now, node_exists))
         };
-        book.all().filter(is_needed).flat_map(|entry| entry.body.files()).collect()
+        let reported = lock(&self.states).reported_archives();
+        let files = book.all().flat_map(|entry| entry.body.files()).filter(|file| reported.contains(&file.sha256));
+        files.chain(book.all().filter(is_needed).flat_map(|entry| entry.body.files())).collect()
     }
 
     /// Deletes the archives of stacks that no order needs, and that no node can return to.
@@ -101,8 +104,6 @@ impl Orders {
         let deploys = book.all().filter(|entry| entry.kind() == OrderKind::Stack);
         let mut unused: BTreeSet<_> = deploys.flat_map(|entry| entry.body.files()).collect();
         unused.retain(|file| self.files.contains(*file));
-        let reported = if unused.is_empty() { BTreeSet::new() } else { lock(&self.states).reported_archives() };
-        unused.retain(|file| !reported.contains(&file.sha256));
         if unused.is_empty() {
             return;
         }

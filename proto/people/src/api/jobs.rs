@@ -102,6 +102,8 @@ pub enum WaitReason {
     Wave,
     /// The node has accepted the state, and cannot apply it yet. The summary says why.
     Obstacle,
+    /// The node takes no further job until an earlier one has ended.
+    QueueFull,
 }
 
 impl WaitReason {
@@ -112,6 +114,7 @@ impl WaitReason {
             Self::Unsigned => "the order needs a signature",
             Self::Wave => "its wave has not started",
             Self::Obstacle => "it takes effect as soon as the node can apply it",
+            Self::QueueFull => "the node's queue is full, so it waits for an earlier job to end",
             Self::Offline => "the node is offline",
             Self::OldAgent => "the agent is too old for this order; update lucia-node-agent on the node",
             Self::Stopped => "the script is withheld because the node did not accept its stop",

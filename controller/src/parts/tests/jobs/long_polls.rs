@@ -319,5 +319,6 @@ fn node_with_a_full_queue_gets_only_other_kinds() {
     let more = format!(r#","startId":"{}","features":{features},"extensions":{{"queue.full":"1"}}"#, start(1));
     let reply = send_heartbeat(&story.world, &story.node, &up_to_date_report(&story.fleet), &more);
     assert_eq!(reply.orders.unwrap().order.unwrap().id(), key);
+    assert_eq!(story.progress(job).waiting, Some(WaitReason::QueueFull));
     assert_eq!(story.beat(&[]), Some(job));
 }

@@ -302,7 +302,7 @@ fn large_stack_arrives_whole_and_changes_are_seen() {
     on_both_suites("large-stack", 1, |fleet| {
         let server = &fleet.servers["web-1"];
         prepare_node(fleet, server);
-        let (files, mebibytes) = lucia_proto::test_support::soak::rounds((1100, 20), (9998, 255));
+        let (files, mebibytes) = rounds((1100, 20), (9998, 255));
         let write = format!(
             "set -e; mkdir /tmp/large; cd /tmp/large; seq {files} | split -l 1 -a 4 - file-; head -c {mebibytes}M /dev/urandom >blob
             echo 'services: {{web: {{image: \"app:1\", pull_policy: never, network_mode: none, stop_signal: KILL, command: sleep 3600}}}}' >compose.yaml"
