@@ -5,11 +5,7 @@ use std::time::Duration;
 
 use lucia_proto::base::bounded::Text;
 use lucia_proto::node::faults::{FaultyUnit, FaultyUnits};
-
-/// This many automatic restarts in a row are a loop.
-const LOOP_MIN: u32 = 3;
-/// A service that has run for this long is well again.
-const STABLE_AFTER: Duration = Duration::from_secs(120);
+use lucia_proto::node::services::{LOOP_MIN, STABLE_AFTER};
 
 /// A unit at one moment.
 #[derive(Clone, Debug, PartialEq, Eq)]

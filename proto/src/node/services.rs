@@ -50,6 +50,21 @@ pub struct UnitState {
     pub memory_bytes: Option<u64>,
 }
 
+/// This many automatic restarts in a row are a loop.
+pub const LOOP_MIN: u32 = 3;
+/// A service that has run for this long is well again.
+pub const STABLE_AFTER: std::time::Duration = std::time::Duration::from_secs(120);
+
+impl UnitState {
+    /// Returns whether it has failed or keeps crashing. While systemd restarts it, it never reaches `failed`.
+    #[must_use]
+    pub fn is_failing(&self, now: UnixTime) -> bool {
+        let is_new = self.since.is_some_and(|since| now.since(since) < STABLE_AFTER);
+        let is_in_loop = self.active.as_str() == "active" && is_new && self.restarts >= Some(LOOP_MIN);
+        self.active.as_str() == "failed" || self.sub.as_str() == "auto-restart" || is_in_loop
+    }
+}
+
 /// Body of `containers`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
@@ -83,4 +98,21 @@ pub struct ContainerState {
     pub restarts: u32,
     /// Its Compose project.
     pub project: Option<Text<1, 64>>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unit_in_a_loop_is_failing_between_its_crashes() {
+        let (state, since) = (|name: &str| name.parse().unwrap(), UnixTime::from_secs(1_800_000_000));
+        let is_failing = |restarts, seconds| {
+            let (name, active, sub) = ("a.service".parse().unwrap(), state("active"), state("running"));
+            let unit =
+                UnitState { name, active, sub, since: Some(since), restarts: Some(restarts), memory_bytes: None };
+            unit.is_failing(since.plus(std::time::Duration::from_secs(seconds)))
+        };
+        assert_eq!([is_failing(3, 119), is_failing(2, 1), is_failing(3, 120)], [true, false, false]);
+    }
 }

@@ -16,8 +16,8 @@ use lucia_proto::base::limits::{ORDER_LIFETIME_MAX, SCRIPT_FILE_MAX, SCRIPT_MEMO
 use lucia_proto::base::names::BadAccountName;
 use lucia_proto::base::text::{escape, pluralize};
 use lucia_proto::orders::{
-    BadServiceName, Body, Draft, Exec, ExecStop, Interpreter, OrderBody as _, OrderCode, OrderId, OrderKind,
-    OrderScript, Restart, RestartService, Script, ServiceName, parse_script_seconds, script_text,
+    Body, Draft, Exec, ExecStop, Interpreter, OrderBody as _, OrderCode, OrderId, OrderKind, OrderScript, Restart,
+    RestartService, Script, ServiceName, parse_script_seconds, script_text,
 };
 use lucia_proto::pki::key::VerificationCode;
 use serde::Serialize;
@@ -214,8 +214,14 @@ pub(crate) struct RestartArgs {
     anyway: bool,
 }
 
-fn parse_service(text: &str) -> Result<ServiceName, BadServiceName> {
-    format!("{}.service", text.strip_suffix(".service").unwrap_or(text)).parse()
+fn parse_service(text: &str) -> Result<ServiceName, String> {
+    let name = format!("{}.service", text.strip_suffix(".service").unwrap_or(text));
+    match name.parse::<ServiceName>().map_err(|error| error.to_string())? {
+        service if service.is_agent_unit() => {
+            Err("the agent cannot restart itself or its jobs; use luciactl exec for that".to_owned())
+        }
+        service => Ok(service),
+    }
 }
 
 pub(super) async fn restart_service(session: &Session, args: RestartArgs) -> Result<(), Failure> {

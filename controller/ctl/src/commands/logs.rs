@@ -25,6 +25,8 @@ use crate::problem::{Failure, NOT_FOUND, USAGE, problems};
 use crate::select::{SelectionError, resolve_for_reading};
 use crate::session::{Invocation, Session};
 
+/// How long a followed log may have more lines waiting before that is said, and said again.
+const BEHIND_NOTE_GAP: Duration = Duration::from_secs(10);
 pub(super) const FOLLOW_GAP: Duration = Duration::from_secs(1);
 /// How many edits away a unit's name may be to be suggested.
 const TYPOS_MAX: usize = 2;
@@ -163,9 +165,17 @@ pub(super) async fn show_logs(at: &Invocation, args: LogsArgs) -> Result<(), Fai
     }
     spinner::turn_off();
     body.lines = LOG_LINES_MAX.try_into().unwrap_or(body.lines);
+    let mut up_to_date_at = Instant::now();
     loop {
         if !page.more {
             sleep(FOLLOW_GAP).await;
+            up_to_date_at = Instant::now();
+        } else if let Some(last) = page.lines.last().filter(|_| up_to_date_at.elapsed() >= BEHIND_NOTE_GAP) {
+            print_note(&format!(
+                "The log grows faster than it can be read. Nothing is skipped, but these lines are from {}. To read less, add --grep or --priority.",
+                last.at
+            ));
+            up_to_date_at = Instant::now();
         }
         body.position = Some(page.position);
         page = fetch_page_with_retries(client, &node, &body).await?;

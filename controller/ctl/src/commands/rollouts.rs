@@ -155,8 +155,9 @@ async fn submit_retry(session: &Session, args: &RetryArgs) -> Result<Draft, Fail
     if !read.head().kind.can_retry() {
         return Err(RetryError::NotAJob(code).into());
     }
-    crate::orders::script_file::review_script_file(client, me, &read).await?;
-    me.check_files(&read)?;
+    if read.head().kind.has_files() {
+        me.check_files(&read)?;
+    }
     let roster = &trust::require_signing_permission(client, me, &[read.head().kind]).await?.roster;
     let (rollout, orders) = if let Some(found) = rollout::fetch_waves(client, me, &code, &view.draft, |_| true).await? {
         found
@@ -173,6 +174,7 @@ async fn submit_retry(session: &Session, args: &RetryArgs) -> Result<Draft, Fail
     if !sign::is_signed_with_an_owner_key(&view, roster) || !nodes.iter().all(|node| allowed.remove(&node.node_id)) {
         return Err(RetryError::Unsigned(code).into());
     }
+    crate::orders::script_file::review_script_file(client, me, &read).await?;
     let lost = nodes
         .iter()
         .filter(|node| node.stage == NodeStage::Lost || node.refused == Some(OrderCode::BeforeMemory))

@@ -105,7 +105,7 @@ impl NodeServices {
                     .units
                     .first
                     .iter()
-                    .filter(|unit| args.unit.is_some() || is_failing(unit))
+                    .filter(|unit| args.unit.is_some() || unit.is_failing(now()))
                     .cloned()
                     .collect(),
             });
@@ -177,17 +177,12 @@ pub(super) async fn list_services(at: &Invocation, args: ServicesArgs) -> Result
         .map_or(Ok(()), |names| Err(ServicesError::Incomplete(names).into()))
 }
 
-/// A service that keeps crashing never reaches `failed` while systemd restarts it.
-fn is_failing(unit: &UnitState) -> bool {
-    unit.active.as_str() == "failed" || unit.sub.as_str() == "auto-restart"
-}
-
 fn unit_row(unit: &UnitState) -> PrintedRow {
     let state =
         if unit.active == unit.sub { unit.active.to_string() } else { format!("{} ({})", unit.active, unit.sub) };
     vec![
         plain_cell(&unit.name),
-        (state, if is_failing(unit) { Tone::Bad } else { Tone::Plain }),
+        (state, if unit.is_failing(now()) { Tone::Bad } else { Tone::Plain }),
         plain_cell_or(unit.since.map(|at| format!("{} ago", format_duration(now().since(at)))), "-"),
         plain_cell_or(unit.restarts, "-"),
         plain_cell_or(unit.memory_bytes.map(format_bytes), "-"),

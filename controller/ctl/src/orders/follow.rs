@@ -65,6 +65,8 @@ problems! {
         OutputCut(omitted: u64) = "output_cut", NOT_DONE,
             ["the output is incomplete: the node has left out {} in its middle", pluralize(*omitted, "byte")],
             ["have the script write to a file, or print less"];
+        OutputUnfinished = "output_cut", NOT_DONE, ["the output is incomplete: the script is still running"],
+            ["add --wait to get all of it when it ends"];
         NoOutput(why: String) = "output_unavailable", NOT_DONE, ["cannot get the output: {why}"];
     }
 }
@@ -493,7 +495,13 @@ impl<'a> JobFollower<'a> {
             output.map_err(FollowError::NoOutput)?;
             write_stdout(&bytes)?;
             if report.omitted_bytes > 0 {
-                return Err(FollowError::OutputCut(report.omitted_bytes).into());
+                let is_running = node.stage == NodeStage::Running;
+                return Err(if is_running {
+                    FollowError::OutputUnfinished
+                } else {
+                    FollowError::OutputCut(report.omitted_bytes)
+                }
+                .into());
             }
         } else if !out.json {
             let tone = match verdict {
