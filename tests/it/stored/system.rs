@@ -56,7 +56,10 @@ fn nodes_keep_their_identity_orders_and_keys() {
         machines.publish_register();
         let _controller = machines.start_controller();
         let node = machines.start_node();
-        assert_listings(&release, "node.txt", &[], |command| node.run(command));
+        // These quote a library's own words for the D-Bus that this node lacks.
+        let quoted =
+            ["/json/0/health/message", "/json/0/refusals/0/what"].map(|place| ("lucia-node-agent status", place));
+        assert_listings(&release, "node.txt", &quoted, |command| node.run(command));
         let installed = fs::read_to_string(machines.path("web-1", "etc/ssh/lucia-authorized-keys/admin")).unwrap();
         let stored = shell(r#"tar -xzOf "$1/web-1.tar.gz" etc/ssh/lucia-authorized-keys/admin"#, &[&release]);
         let keys = |file: &str| file.split_whitespace().filter(|word| word.starts_with("AAAA")).collect::<String>();

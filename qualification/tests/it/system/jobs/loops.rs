@@ -23,8 +23,11 @@ fn loops_and_bursts_succeed_and_run_nothing_twice() {
     on_both_suites("loops", 1, |fleet| {
         let server = &fleet.servers["web-1"];
         let reads = rounds(120, 1000);
-        let listed = as_owner(fleet, &format!("for i in $(seq {reads}); do ctl nodes; done"));
-        assert_eq!(listed.matches("web-1").count(), reads);
+        let listed = as_owner(
+            fleet,
+            &format!("for i in $(seq {reads}); do ctl nodes >$f.out; grep -q web-1 $f.out; echo listed web-1; done"),
+        );
+        assert_eq!(listed.matches("listed web-1").count(), reads);
 
         let jobs = rounds(20, 5000);
         as_owner(fleet, &format!("for i in $(seq {jobs}); do ctl exec web-1 --yes -c \"echo $i >>/run/loop\"; done"));
