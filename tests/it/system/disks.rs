@@ -155,7 +155,7 @@ async fn renew_on_full_disk(faulty: Program, options: &'static str, take: fn(&Pa
 #[test]
 fn full_disk_loses_no_heartbeat_and_recovers() {
     for faulty in [Program::Controller, Program::Agent, Program::Worker] {
-        with_mounts(move || renew_on_full_disk(faulty, "size=512k", fill));
+        with_mounts(move || renew_on_full_disk(faulty, "size=2m", fill));
     }
 }
 

@@ -71,7 +71,7 @@ fn run_on_node(program: PathBuf, is_newest: bool) {
     let compose = workspace().join("target/tools/conda/docker-compose/bin");
     let upper = workspace().join(format!("target/node-tests/{}-stacks", std::process::id()));
     let node = Node::boot(NodeSpec {
-        helper: program.parent().unwrap().with_file_name("lucia-qualification"),
+        helper: lucia_tests::programs::built_dir().unwrap().join("lucia-qualification"),
         name: "web-1".into(),
         lower: node_root(),
         upper: upper.clone(),
