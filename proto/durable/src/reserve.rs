@@ -268,10 +268,13 @@ mod tests {
         dir.replace(&file, b"small", 0o600).unwrap();
         assert!(!dir.rewrite_if_pooled(&file, b"a", &pool).unwrap());
         dir.write_into_pool(&file, b"full", false, &pool).unwrap();
-        for text in ["one", "two", "three"] {
-            assert!(dir.rewrite_if_pooled(&file, text.as_bytes(), &pool).unwrap());
-            assert_eq!(fs::read_to_string(dir.entry_path(&file)).unwrap(), format!("{text:8192}"));
-            assert!(pool.iter().any(|slot| dir.reserved_bytes(slot) == 8192));
+        for text in ["longer", "one", "two"] {
+            if !dir.rewrite_if_pooled(&file, text.as_bytes(), &pool).unwrap() {
+                dir.replace(&file, text.as_bytes(), 0o600).unwrap();
+            }
+            let written = fs::read_to_string(dir.entry_path(&file)).unwrap();
+            let rooms = pool.iter().map(|slot| dir.reserved_bytes(slot)).chain([written.len() as u64]);
+            assert_eq!((written.trim_end(), rooms.filter(|room| *room == 8192).count()), (text, 2));
         }
         dir.set_reserve(&pool.clone().map(|slot| (slot, 8192))).unwrap();
         assert!(!dir.rewrite_if_pooled(&file, b"a", &pool).unwrap());

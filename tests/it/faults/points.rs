@@ -251,7 +251,7 @@ pub(crate) const WRITES: &[(&str, usize)] = &[
     ("agent/src/join/trust.rs", 2),
     ("agent/src/keys/files.rs", 2),
     // tests/it/faults/jobs.rs walks them.
-    ("agent/src/orders/job/files.rs", 3),
+    ("agent/src/orders/job/files.rs", 4),
     // A copy that nothing depends on: a script's result is in its job's file.
     ("agent/src/orders/job/whole_output.rs", 2),
     // orders.json, roster.json and bundle.json of a node with owners: the agent's own tests walk them until a
