@@ -91,7 +91,7 @@ fn set_up_ssh(fleet: &Quickstart) -> Result<(), Failure> {
 fn time_uptime(fleet: &Quickstart, command: &str, nodes: u8, runs: u32) -> Result<Duration, Failure> {
     let timed = format!(
         "{command} >out 2>&1; start=$(date +%s%6N); for i in $(seq {runs}); do {command}; done >out 2>notes
-        echo $(($(date +%s%6N) - start)); grep -o \"load average\" out | wc -l"
+        echo $(($(date +%s%6N) - start)); sed s/stdout_lines.*// out | grep -o \"load average\" | wc -l"
     );
     let output = as_alice(fleet, &timed)?;
     let micros = output.strip_suffix('\n').unwrap_or(&output).strip_suffix(&format!("\n{}", u32::from(nodes) * runs));
