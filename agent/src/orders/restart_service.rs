@@ -35,6 +35,9 @@ impl RunAsJob for RestartService {
         let restarted = process.run_until_exit_or_stop(command).await?;
         let problem = match restarted.end {
             JobEnd::Done if !restarted.succeeded() => Some(describe_failed_start(&service.id).await),
+            JobEnd::Done if Systemd::service_run(&service.id).await.is_ok_and(|run| run.was_skipped) => {
+                Some("did not run, because a condition of its unit is not met".to_owned())
+            }
             JobEnd::Done if !service.is_oneshot => watch_start(&service.id).await,
             _ => None,
         };

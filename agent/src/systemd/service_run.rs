@@ -18,6 +18,8 @@ pub struct ServiceRun {
     pub invocation_id: String,
     /// How often systemd has restarted it since it was last started by hand.
     pub restarts: u32,
+    /// Whether a condition of its unit made systemd skip its last start.
+    pub was_skipped: bool,
 }
 
 /// What a service is doing. The text says how its last run ended, such as "exited with code 101".
@@ -56,7 +58,11 @@ impl ServiceRun {
             _ => RunPhase::Transitioning,
         };
         let invocation = Vec::<u8>::try_from(properties.get("InvocationID")?.try_clone().ok()?).ok()?;
+        // A unit whose conditions were never checked has the result false too.
+        let was_checked = u64::try_from(&**properties.get("ConditionTimestampMonotonic")?).ok()? > 0;
+        let are_met = bool::try_from(&**properties.get("ConditionResult")?).ok()?;
         Some(Self {
+            was_skipped: (was_checked && !are_met) || text("Result")? == "exec-condition",
             is_loaded: text("LoadState")? == "loaded",
             phase,
             invocation_id: format_invocation_id(&invocation),

@@ -217,10 +217,9 @@ impl PageRequest {
                     let from = view.server_time.minus(Duration::from_secs(u64::from(days) * 86_400));
                     parts.history.view(id, Some(from), ServerHistory::POINTS).ok()
                 };
-                let earlier = parts.history.last_hour_before_start(id);
                 let history = match self.parse_query_param("days")?.map(NonZeroU16::get) {
                     Some(days) => Some(ServerHistory::new(days, usage(days).as_ref())),
-                    None if !view.samples.is_empty() || !earlier.is_empty() => None,
+                    None if !view.samples.is_empty() || !view.earlier_means.is_empty() => None,
                     // The last hour is empty, so show when the node last reported.
                     None => {
                         let days = ServerHistory::shortest_covering_range_days(usage(ServerHistory::DAYS_MAX).as_ref());
@@ -233,7 +232,6 @@ impl PageRequest {
                 render(
                     &ServerPage::new(frame(view.node.hostname.as_str()), &facts)
                         .with_orders_outages_and_hardware(record)
-                        .with_earlier_means(&earlier)
                         .with_history(history)
                         .with_headlines(self.script_headlines(parts))
                         .with_stacks(parts.orders.stacks_of(id).as_slice())

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use askama::Template;
 use lucia_people::api::agents::{AgentLine, Obstacle};
-use lucia_people::api::history::HistoryPoint;
 use lucia_people::api::host_api::{EventLine, NodeLine, NodeView, RenameStep};
 use lucia_people::api::labels::Labels;
 use lucia_people::api::owner_api::DraftLine;
@@ -187,7 +186,7 @@ impl<'a> ServerPage<'a> {
             stacks: Vec::new(),
             headlines: ScriptHeadlines::new(),
             certificate: certificate_rows(view, certificate, now),
-            charts: recent_sample_charts(&[], &view.samples, now),
+            charts: recent_sample_charts(&view.earlier_means, &view.samples, now),
             instances,
             likely: freeze.and_then(|frozen| likely_clone_cause(&frozen.instances)),
             frozen: freeze.map(|frozen| format_time_ago(now, frozen.at)),
@@ -198,11 +197,6 @@ impl<'a> ServerPage<'a> {
             split: split_clones_button(view).filter(|_| drafts && why.frozen && line.removal.is_none()),
             frame,
         }
-    }
-
-    /// Fills the part of the last hour that lies before the controller's start.
-    pub(crate) fn with_earlier_means(self, earlier: &[HistoryPoint]) -> Self {
-        Self { charts: recent_sample_charts(earlier, &self.view.samples, self.frame.now), ..self }
     }
 
     /// Charts this history in place of the last hour.

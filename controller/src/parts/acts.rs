@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use lucia_people::api::acts::{Act, ActsView};
 use lucia_people::text::name_order::natural_sort_key;
 use lucia_proto::base::digest::Digest;
-use lucia_proto::base::limits::DRAFT_OUTCOMES_PER_ANSWER_MAX;
+use lucia_proto::base::limits::{DRAFT_OUTCOMES_PER_ANSWER_MAX, SCRIPT_MAX};
 use lucia_proto::base::text::escape_bytes;
 
 use super::audit::{Audit, WordSieve};
@@ -81,9 +81,9 @@ pub(super) fn search(
             break;
         }
         act.script = None;
-        if indexed.order.is_some() && orders.complete_act(&mut act)? {
-            orders_read += 1;
-            let script = act.script.take().filter(|_| with_scripts);
+        if indexed.order.is_some() && orders.complete_act(&mut act, with_scripts)? {
+            let script = act.script.take();
+            orders_read += 1 + script.as_ref().map_or(0, |script| script.len() / SCRIPT_MAX);
             sha256 = script.as_ref().map(|script| Digest::of(script.as_bytes()));
             add_names(&mut act, script.as_ref());
             act.script_name = saved_name(sha256);

@@ -107,6 +107,7 @@ impl Parts {
         self.enrollment.fill_certificate_request_states(std::iter::once(&mut view.node), self.clock.now());
         self.fill_settings_and_conflicts(&mut view.node, view.server_time);
         view.records = self.alerts.records_of(id);
+        view.earlier_means = self.history.last_hour_before_start(id);
         view.orders = report.map(|report| self.orders.node_order_status(id, &report, &self.labels.for_node(id)));
         Ok(view)
     }

@@ -5,7 +5,7 @@ use super::*;
 const SECOND: Duration = Duration::from_secs(1);
 
 fn run(phase: RunPhase, invocation: u64) -> ServiceRun {
-    ServiceRun { is_loaded: true, phase, invocation_id: invocation.to_string(), restarts: 0 }
+    ServiceRun { is_loaded: true, was_skipped: false, phase, invocation_id: invocation.to_string(), restarts: 0 }
 }
 
 fn report(invocation: u64, heartbeats: u64, has_passed_self_test: bool) -> TrialReport {

@@ -316,7 +316,11 @@ fn format_summary(view: &NodeView, labels: Option<&Labels>, screen: Screen) -> S
         push_field(&mut out, "gpu", &format!("{}, {}", describe_gpu(gpu), gpu.uuid));
     }
     push_clone_fields(&mut out, view);
-    out.push_str(if view.samples.is_empty() { "\nNo samples in the last hour.\n" } else { "\n" });
+    out.push_str(if view.samples.is_empty() && view.earlier_means.is_empty() {
+        "\nNo samples in the last hour.\n"
+    } else {
+        "\n"
+    });
     out + &last_hour_charts(view, screen)
 }
 

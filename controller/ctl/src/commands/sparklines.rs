@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use lucia_people::api::history::HistoryPoint;
 use lucia_people::api::host_api::{NodeView, Sample};
 use lucia_people::text::table::Screen;
 use lucia_proto::base::limits::SAMPLES_AGE_MAX;
@@ -21,9 +22,20 @@ pub(super) fn last_hour_charts(view: &NodeView, screen: Screen) -> String {
     let mut out = String::new();
     let columns = screen.width.map_or(COLUMNS, |width| width.saturating_sub(MARGIN_COLUMNS).min(COLUMNS));
     let used = |total: u64, free: u64| (total > 0).then(|| 100.0 - percentage(free, total));
-    let mut measure = |name: &str, unit: &str, whole: bool, of: &dyn Fn(&Sample) -> Option<f64>| {
+    let mut measure = |name: &str,
+                       unit: &str,
+                       whole: bool,
+                       of: &dyn Fn(&Sample) -> Option<f64>,
+                       mean: fn(&HistoryPoint) -> Option<f64>| {
+        // A mean stands for each of its five minutes.
+        let minutes = |point: &HistoryPoint| {
+            let (at, value) = (point.at, mean(point));
+            (0..5).filter_map(move |minute| Some((at.plus(Duration::from_mins(minute)), value?)))
+        };
+        let until = view.samples.first().map_or(view.server_time, |first| first.at);
+        let earlier = view.earlier_means.iter().flat_map(minutes).filter(|(at, _)| *at < until);
         let values: Vec<(UnixTime, f64)> =
-            view.samples.iter().filter_map(|sample| Some((sample.at, of(sample)?))).collect();
+            earlier.chain(view.samples.iter().filter_map(|sample| Some((sample.at, of(sample)?)))).collect();
         let Some((_, last)) = values.last() else { return };
         let least = values.iter().map(|(_, value)| *value).fold(f64::INFINITY, f64::min);
         let most = values.iter().map(|(_, value)| *value).fold(f64::NEG_INFINITY, f64::max);
@@ -33,13 +45,23 @@ pub(super) fn last_hour_charts(view: &NodeView, screen: Screen) -> String {
         let text = format!("{drawn}  {last:.1}{unit}, {least:.1} to {most:.1}");
         push_field(&mut out, name, text.trim_start_matches("  "));
     };
-    measure("load", "", false, &|sample| sample.load_average);
-    measure("cpu", " %", true, &|sample| sample.cpu_percent);
-    measure("memory", " %", true, &|sample| used(sample.memory_total_bytes, sample.memory_available_bytes));
-    measure("storage", " %", true, &|sample| used(sample.storage_total_bytes?, sample.storage_available_bytes?));
-    measure("temperature", " °C", false, &|sample| sample.cpu_temperature_celsius);
-    measure("gpu", " %", true, &|sample| sample.gpu_percent);
-    measure("gpu temp", " °C", false, &|sample| sample.gpu_temperature_celsius);
+    measure("load", "", false, &|sample| sample.load_average, |point| point.load_average);
+    measure("cpu", " %", true, &|sample| sample.cpu_percent, |point| point.cpu_percent);
+    measure("memory", " %", true, &|sample| used(sample.memory_total_bytes, sample.memory_available_bytes), |point| {
+        point.memory_percent
+    });
+    measure(
+        "storage",
+        " %",
+        true,
+        &|sample| used(sample.storage_total_bytes?, sample.storage_available_bytes?),
+        |point| point.storage_percent,
+    );
+    measure("temperature", " °C", false, &|sample| sample.cpu_temperature_celsius, |point| {
+        point.cpu_temperature_celsius
+    });
+    measure("gpu", " %", true, &|sample| sample.gpu_percent, |_| None);
+    measure("gpu temp", " °C", false, &|sample| sample.gpu_temperature_celsius, |_| None);
     out
 }
 
@@ -117,5 +139,10 @@ mod tests {
             assert!(text.lines().all(|line| line.chars().count() <= width), "{width}: {text}");
         }
         assert!(!wide.contains('\u{1b}'));
+
+        let mean = format!(r#"{{"at":"{}","memoryPercent":20}}"#, view.server_time.minus(Duration::from_mins(6)));
+        let restarted = NodeView { earlier_means: vec![serde_json::from_str(&mean).unwrap()], ..view };
+        let wide = last_hour_charts(&restarted, Screen { width: None, colour: false, terminal: false });
+        assert!(wide.contains(" ▂▂▂▂▂ ▆  75.0 %, 20.0 to 75.0"), "{wide}");
     }
 }

@@ -28,6 +28,7 @@ pub(super) fn member_bound(type_name: &str, key: &str) -> Option<Value> {
         ("AgentsView", "agents") => items(NODES_PER_ANSWER_MAX),
         ("NodesView", "nodes") => items(NODES_PER_ANSWER_MAX),
         ("NodeView", "gpus") => items(GPUS_MAX),
+        ("NodeView", "earlierMeans") => items(13),
         ("NodeView", "samples") => items(SAMPLES_MAX),
         ("NodeView", "renames") | ("KeptRow", "refused") => items(8),
         ("FrozenRow" | "EventLine", "holders") => items(INSTANCES_MAX),
@@ -85,7 +86,7 @@ pub(super) fn member_bound(type_name: &str, key: &str) -> Option<Value> {
         ("AuditView", "entries") | ("ActsView", "acts") => items(AUDIT_PER_ANSWER_MAX),
         ("ActLine", "signers") => items(OWNERS_MAX),
         ("ActLine", "nodes") => items(ORDER_NODES_MAX),
-        ("ActLine", "script") => chars(8 * lucia_proto::base::limits::SCRIPT_MAX),
+        ("ActLine", "script") => chars(8 * lucia_proto::base::limits::SCRIPT_FILE_MAX),
         ("ErrorText", "message") => chars(4096),
         _ => return None,
     })

@@ -228,7 +228,8 @@ fn fleet_views() -> Vec<Sample> {
                     "state": "Failed", "dockerVersion": "28.0.1", "composeVersion": "2.33.1", "driverVersion": "550.1",
                     "cudaVersion": "12.4", "message": "why",
                 },
-                "samples": [sample], "holder": instance(), "frozen": {"at": AT, "holders": [instance()]},
+                "samples": [sample], "earlierMeans": [history_point()],
+                "holder": instance(), "frozen": {"at": AT, "holders": [instance()]},
                 "kept": {"at": AT, "holder": instance(), "refused": [ID]}, "lastRefused": instance(),
                 "renames": [{"at": AT, "actor": "owner:alice", "names": names}],
                 "orders": {
@@ -480,6 +481,13 @@ fn updates() -> Value {
     })
 }
 
+fn history_point() -> Value {
+    json!({
+        "at": AT, "cpuPercent": 0.5, "memoryPercent": 0.5, "loadAverage": 0.5, "storagePercent": 0.5, "inodesPercent": 0.5,
+        "fullestDiskPercent": 0.5, "receivedPerSecond": 0.5, "sentPerSecond": 0.5, "cpuTemperatureCelsius": 0.5,
+    })
+}
+
 fn gaps() -> Value {
     json!({"blockedFixes": list_of_one(json!({"name": "a", "why": "held"})), "lacksSecuritySource": true, "hasUnknownOldLibraries": true})
 }
@@ -489,15 +497,11 @@ fn maintenance() -> Vec<Sample> {
         "nodeId": ID, "hostname": "web-1", "state": "Online", "activity": "Idle", "checkedAt": AT, "count": 1,
         "securityCount": 1, "keptBack": 1, "restartRequired": true, "otherUpgraders": ["a"], "message": "a", "gaps": gaps(),
     });
-    let point = json!({
-        "at": AT, "cpuPercent": 0.5, "memoryPercent": 0.5, "loadAverage": 0.5, "storagePercent": 0.5, "inodesPercent": 0.5,
-        "fullestDiskPercent": 0.5, "receivedPerSecond": 0.5, "sentPerSecond": 0.5, "cpuTemperatureCelsius": 0.5,
-    });
     vec![
         Sample::new::<UpdatesView>("UpdatesView", json!({"serverTime": AT, "nodes": [line]})),
         Sample::new::<HistoryView>(
             "HistoryView",
-            json!({"serverTime": AT, "from": AT, "stepSeconds": 300, "keepDays": 30, "points": [point]}),
+            json!({"serverTime": AT, "from": AT, "stepSeconds": 300, "keepDays": 30, "points": [history_point()]}),
         ),
         Sample::new::<RolloutDrafts>(
             "RolloutDrafts",

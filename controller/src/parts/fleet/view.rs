@@ -165,6 +165,7 @@ impl Fleet {
                     .and_then(|heartbeat| heartbeat.runtime.as_ref())
                     .map_or_else(Vec::new, |runtime| runtime.gpus.clone()),
                 samples: state.samples.last_hour(now),
+                earlier_means: Vec::new(),
                 instance: state.lineage().and_then(|lineage| lineage.heard.first().cloned()),
                 frozen: current_frozen_row(machine, state),
                 clone_decision: machine.clone_decision.clone(),

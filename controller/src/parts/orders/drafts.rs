@@ -27,7 +27,8 @@ use lucia_proto::base::limits::{
 };
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::{
-    Actor, Body, Draft, DraftError, OrderCode, OrderHead, OrderId, OrderKind, OrderSignature, SshKeyOrder, Terms,
+    Actor, Body, Draft, DraftError, OrderCode, OrderHead, OrderId, OrderKind, OrderScript, OrderSignature, SshKeyOrder,
+    Terms,
 };
 use lucia_proto::owners::owner::{OwnerId, Role};
 use lucia_proto::owners::policy::Rule;
@@ -506,7 +507,7 @@ impl Orders {
     }
 
     /// Adds what the stored order says to its act. Returns whether it is still stored.
-    pub(in crate::parts) fn complete_act(&self, act: &mut Act) -> Result<bool, Refusal> {
+    pub(in crate::parts) fn complete_act(&self, act: &mut Act, with_script: bool) -> Result<bool, Refusal> {
         let Some(id) = act.order_id else { return Ok(false) };
         let (book, now) = (lock(&self.book), self.clock.now());
         let Some(entry) = book.find_including_archive(&id.verification_code())?.filter(|entry| entry.id == id) else {
@@ -523,8 +524,13 @@ impl Orders {
         (act.kind, act.about, act.state) =
             (Some(entry.kind()), entry.body.summary(), Some(entry.state_from(&stages, now)));
         act.is_stored = true;
-        act.script =
-            if let Body::Exec(exec) = &entry.body { exec.script.inline_text().map(str::to_owned) } else { None };
+        let script =
+            if let (Body::Exec(exec), true) = (&entry.body, with_script) { Some(exec.script.clone()) } else { None };
+        drop(book);
+        act.script = script.and_then(|script| match script {
+            OrderScript::Inline(script) => Some(script.as_str().to_owned()),
+            OrderScript::File(file) => String::from_utf8(self.files.open_file(file)?.read(0, usize::MAX).ok()?).ok(),
+        });
         Ok(true)
     }
 

@@ -413,6 +413,9 @@ pub struct NodeView {
     pub gpus: Vec<Gpu>,
     /// The last hour, oldest first, at most 180.
     pub samples: Vec<Sample>,
+    /// Five-minute means for the part of that hour before the controller's start, since samples do not survive one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub earlier_means: Vec<crate::api::history::HistoryPoint>,
     /// The running instance of its agent, once it has reported a start id.
     #[serde(rename = "holder")]
     pub instance: Option<Instance>,

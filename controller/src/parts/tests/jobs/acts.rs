@@ -99,6 +99,20 @@ fn is_order(act: &&Act) -> bool {
 }
 
 #[test]
+fn long_script_is_searched_and_exported_whole() {
+    use lucia_proto::orders::{Exec, OrderFile, OrderScript};
+    let (mut story, text) = (JobFixture::new(), "# padding\n".repeat(20_000) + "rm -rf /srv/last-line\n");
+    let Body::Exec(sample) = story.script("true") else { panic!("another kind") };
+    let file = OrderFile { sha256: Digest::of(text.as_bytes()), size: story.upload(text.as_bytes()).unwrap() };
+    let order = story.draft_as_alice(&Body::Exec(Exec { script: OrderScript::File(file), ..sample }), story.node.id());
+    story.sign(&order).unwrap();
+    story.report_end(order, 0, "");
+    let (acts, csv) = story.find_acts("q=last-line", true);
+    assert!(acts.len() == 1 && csv.contains("/srv/last-line"));
+    assert_eq!(story.find_acts("q=last-line", false).0, []);
+}
+
+#[test]
 fn failed_script_is_found_by_owner_node_and_text() {
     let mut story = JobFixture::new();
     let (text, node) = ("set -e\ndf \u{1b}\nrm -rf /srv/Größe\n", story.node.node.hostname.to_string());

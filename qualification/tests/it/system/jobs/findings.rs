@@ -23,7 +23,8 @@ fn services_that_do_not_stay_up(fleet: &Quickstart, server: &Node) {
         unit quits 'echo no config; sleep 1; exit 3'; unit ends true; unit once true Type=oneshot
         unit loops 'echo no database; exit 4' 'Restart=always\nRestartSec=2.5'
         unit lingers 'sleep 1; exit 1' 'ExecStopPost=sleep 20'
-        systemctl enable quits ends once loops lingers"#,
+        unit vetoed true 'Type=oneshot\nExecCondition=false'; unit unmet true 'Type=oneshot\n[Unit]\nConditionPathExists=/none'
+        systemctl enable quits ends once loops lingers vetoed unmet"#,
     );
     for (service, end, parts) in [
         ("quits", "done 1", ["no config", "has failed: it exited with code 3"]),
@@ -31,6 +32,8 @@ fn services_that_do_not_stay_up(fleet: &Quickstart, server: &Node) {
         ("ends", "done 1", ["", "is inactive"]),
         ("lingers", "done 1", ["", "is stopping"]),
         ("once", "done 0", ["", ""]),
+        ("vetoed", "done 1", ["", "a condition"]),
+        ("unmet", "done 1", ["", "a condition"]),
     ] {
         let code = order(fleet, "restart --node web-1", &["--service", service]);
         parts.iter().for_each(|part| drop(assert_ends(fleet, &code, end, part)));
