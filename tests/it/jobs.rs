@@ -45,6 +45,17 @@ fn stop(world: &World, machine: &Machine, draft: &Draft, number: u8) {
 }
 
 #[tokio::test(start_paused = true)]
+async fn short_script_starts_without_a_listing_of_units() {
+    let (world, mut machine) = idle_node().await;
+    let (draft, before) = (world.exec(&alice(), &machine, 20, 1), machine.init.listings.get());
+    machine.run(Duration::from_millis(400)).await;
+    assert_eq!((machine.init.ran.borrow().as_slice(), machine.init.listings.get()), ([id(&draft)].as_slice(), before));
+    stop(&world, &machine, &draft, 2);
+    machine.run(Duration::from_millis(90)).await;
+    assert!(machine.init.listings.get() > before, "a stop waits for no interval");
+}
+
+#[tokio::test(start_paused = true)]
 async fn scripts_start_immediately_in_order_four_at_once() {
     let (world, mut machine) = idle_node().await;
     let drafts: Vec<_> = (1..=7).map(|number| world.exec(&alice(), &machine, 20, number)).collect();

@@ -31,7 +31,8 @@ use crate::systemd::{JobRunner, JobUnits, Runner};
 const POLL: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(1));
 /// For this long after a script's start its file is polled, because asking PID 1 costs more than most scripts do.
 const SHORT_SCRIPT: Duration = Duration::from_secs(2);
-const FILE_POLL: Duration = Duration::from_millis(8);
+/// The shortest interval for that. It grows with the wait.
+const FILE_POLL: Duration = Duration::from_millis(2);
 /// How often PID 1 is still asked meanwhile.
 const SHORT_SCRIPT_POLL: Duration = Duration::from_millis(500);
 /// The longest interval while a job is being stopped, which can take seconds.
@@ -52,6 +53,8 @@ pub(super) struct JobsLoop<'a, R> {
     pause: Duration,
     /// The script that was started last, and when it stops counting as short.
     short_script: Option<(OrderId, Instant)>,
+    /// Whether the last tick left no job open, so that none can have a unit.
+    was_idle: bool,
 }
 
 /// A job that is not in the outbox yet.
@@ -75,7 +78,16 @@ impl<'a, R: Runner + JobRunner> JobsLoop<'a, R> {
         shared: &'a DaemonState,
         inbox: &'a RefCell<OrderInbox>,
     ) -> Self {
-        Self { runner, root, shared, inbox, start_attempts: BTreeMap::new(), pause: POLL.0, short_script: None }
+        Self {
+            runner,
+            root,
+            shared,
+            inbox,
+            start_attempts: BTreeMap::new(),
+            pause: POLL.0,
+            short_script: None,
+            was_idle: false,
+        }
     }
 
     pub(super) async fn run_until_fatal_error(mut self) -> String {
@@ -88,27 +100,43 @@ impl<'a, R: Runner + JobRunner> JobsLoop<'a, R> {
                 Err(error) if disk_state_unknown(&error) => return error_chain(&*error),
                 Err(error) => self.shared.record_refusal("jobs", error_chain(&*error), JOBS_HINT),
             }
-            tokio::select! {
-                biased;
-                _ = heartbeats.changed() => {}
-                () = self.wait_for_next_tick() => {}
+            let mut next_tick = std::pin::pin!(self.wait_for_next_tick());
+            loop {
+                tokio::select! {
+                    biased;
+                    Ok(()) = heartbeats.changed() => if !self.is_short_script_undisturbed() { break },
+                    () = &mut next_tick => break,
+                }
             }
         }
     }
 
     async fn wait_for_next_tick(&self) {
         let Some(order) = self.current_short_script() else { return sleep(self.pause).await };
-        let deadline = Instant::now() + SHORT_SCRIPT_POLL;
-        while Instant::now() < deadline {
-            sleep(FILE_POLL).await;
-            if self.has_recorded_end(order) {
+        let (began, mut last_stamp) = (Instant::now(), None);
+        while began.elapsed() < SHORT_SCRIPT_POLL {
+            sleep(FILE_POLL.max(began.elapsed() / 10)).await;
+            let stamp = JobFiles::stamp(self.root, order);
+            if std::mem::replace(&mut last_stamp, stamp) != stamp && self.has_recorded_end(order) {
                 break;
             }
         }
     }
 
+    /// Returns whether a short script is the only open job, and no owner has stopped it.
+    fn is_short_script_undisturbed(&self) -> bool {
+        let (inbox, outbox) = (self.inbox.borrow(), self.shared.outbox.borrow());
+        let Some((script, record)) = self.current_short_script().zip(inbox.order_record()) else { return false };
+        let is_known = |id| id == script || outbox.ended.iter().any(|(_, ended)| *ended == id);
+        !record.is_job_stopped(OrderKind::Exec, script) && record.open_job_orders().iter().all(|job| is_known(job.id()))
+    }
+
     fn current_short_script(&self) -> Option<OrderId> {
         self.short_script.and_then(|(order, until)| (Instant::now() < until).then_some(order))
+    }
+
+    fn has_begun(&self, order: OrderId) -> bool {
+        self.start_attempts.contains_key(&order) || JobFiles::stamp(self.root, order).is_some()
     }
 
     fn has_recorded_end(&self, order: OrderId) -> bool {
@@ -118,6 +146,7 @@ impl<'a, R: Runner + JobRunner> JobsLoop<'a, R> {
 
     async fn tick(&mut self) -> Result<(), Failure> {
         let open = self.observe_open_jobs().await?;
+        let mut unfinished = open.len();
         let is_running = |one: &&OpenJob| matches!(one.phase, JobPhase::Running | JobPhase::OnTrial);
         let running = open.iter().filter(is_running).map(|one| one.order).collect();
         self.shared.outbox.send_modify(|outbox| outbox.running = running);
@@ -168,22 +197,25 @@ impl<'a, R: Runner + JobRunner> JobsLoop<'a, R> {
                     self.apply_verdict(&mut file, trial.as_ref()).await;
                     JobFiles::open_or_create(self.root)?.write(order, &file)?;
                     self.queue_result_for_upload(order, &file);
+                    unfinished -= 1;
                 }
                 (JobStep::Report, _) => {
                     if self.apply_verdict(&mut file, trial.as_ref()).await {
                         JobFiles::open_or_create(self.root)?.write(order, &file)?;
                     }
                     self.queue_result_for_upload(order, &file);
+                    unfinished -= 1;
                 }
             }
             self.pause = POLL.0;
         }
+        self.was_idle = unfinished == 0;
         Ok(())
     }
 
     /// Returns the state of each open job, in queue order. Queries PID 1 only if there is an open job.
     async fn observe_open_jobs(&mut self) -> Result<Vec<OpenJob>, Failure> {
-        let orders = self.unreported_jobs()?;
+        let (was_idle, orders) = (std::mem::take(&mut self.was_idle), self.unreported_jobs()?);
         if orders.is_empty() {
             self.pause = IDLE;
             whole_output::prune(self.root, self.shared.clock.now());
@@ -199,6 +231,8 @@ impl<'a, R: Runner + JobRunner> JobsLoop<'a, R> {
             [(order, _)] if self.current_short_script() == Some(*order) && self.has_recorded_end(*order) => {
                 JobUnits::default()
             }
+            // PID 1 refuses its start during a shutdown, and the next tick sees why.
+            [(order, Some(Body::Exec(_)))] if was_idle && !self.has_begun(*order) => JobUnits::default(),
             _ => self.runner.list_job_units().await?,
         };
         let (files, boot) = (JobFiles::open_or_create(self.root)?, boot::boot_id(self.root)?);

@@ -22,6 +22,8 @@ use super::START;
 /// A job prints 32 KiB and succeeds one second before its time limit. Clones are the same PID 1.
 #[derive(Clone)]
 pub(crate) struct StoryInit {
+    /// How often it was asked for its units.
+    pub(crate) listings: Rc<std::cell::Cell<usize>>,
     root: Root,
     units: Rc<RefCell<Vec<(Job, JobFile, Instant)>>>,
     /// Every job that got as far as doing something, in order.
@@ -30,7 +32,7 @@ pub(crate) struct StoryInit {
 
 impl StoryInit {
     pub(crate) fn new(root: &Root) -> Self {
-        Self { root: root.clone(), units: Rc::default(), ran: Rc::default() }
+        Self { root: root.clone(), units: Rc::default(), listings: Rc::default(), ran: Rc::default() }
     }
 
     pub(crate) fn kill_jobs(&self) {
@@ -52,6 +54,7 @@ impl StoryInit {
 
 impl JobRunner for StoryInit {
     async fn list_job_units(&self) -> Result<JobUnits, Failure> {
+        self.listings.update(|count| count + 1);
         self.end(JobEnd::Done, |_, until| until <= Instant::now());
         let live = self.units.borrow().iter().map(|(job, ..)| (job.unit_name(), job.order.to_string())).collect();
         Ok(JobUnits { live, shutting_down: false })

@@ -4,6 +4,8 @@
 //! that has a file never starts again, so the file is removed only after the job has left `orders.json`. The exception is
 //! the job of a state order, which starts again until it has an end.
 
+use std::os::unix::fs::MetadataExt as _;
+
 use lucia_daemon::failure::Failure;
 use lucia_durable::{DirRules, FileName, FileRules, FormatVersion, PrivateDir, WriteError};
 use lucia_proto::base::bounded::Version;
@@ -103,6 +105,13 @@ impl JobFiles {
         let names = Self::open_or_create(root)?.0.list(usize::MAX)?.into_iter();
         let orders = names.filter_map(|name| name.as_str().strip_suffix(".json")?.parse().ok());
         Ok(orders.filter(|order| *order != self_test_order()).collect())
+    }
+
+    /// Returns what changes whenever a job's file is replaced, at a fraction of the cost of reading it.
+    #[must_use]
+    pub fn stamp(root: &Root, order: OrderId) -> Option<(u64, i64)> {
+        let file = root.jobs().join(job_file_name(order, "json").ok()?.as_str()).symlink_metadata().ok()?;
+        Some((file.ino(), file.ctime_nsec()))
     }
 
     /// Reads a job's file. A damaged one reads as empty, so its job ends as lost and never starts twice.

@@ -101,7 +101,7 @@ fn is_order(act: &&Act) -> bool {
 #[test]
 fn long_script_is_searched_and_exported_whole() {
     use lucia_proto::orders::{Exec, OrderFile, OrderScript};
-    let (mut story, text) = (JobFixture::new(), "# padding\n".repeat(20_000) + "rm -rf /srv/last-line\n");
+    let (story, text) = (JobFixture::new(), "# padding\n".repeat(20_000) + "rm -rf /srv/last-line\n");
     let Body::Exec(sample) = story.script("true") else { panic!("another kind") };
     let file = OrderFile { sha256: Digest::of(text.as_bytes()), size: story.upload(text.as_bytes()).unwrap() };
     let order = story.draft_as_alice(&Body::Exec(Exec { script: OrderScript::File(file), ..sample }), story.node.id());
