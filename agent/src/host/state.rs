@@ -277,6 +277,7 @@ impl StateDir {
         let name = FileName::hidden(LEASE).map_err(|_| StateError::Name)?;
         let owner = format!("pid {} lucia-node-agent {subcommand}", std::process::id());
         let lease = Lease::try_acquire(&dir, &name, MARKER, &owner)?;
+        dir.recover_into_pool(&StateFile::Orders.file_name()?, &script_pool());
         dir.remove_pending_files(LEFTOVERS_MAX).map_err(StateError::Write)?;
         Self { dir, lease: Some(lease) }.reject_newer_format()
     }
@@ -383,8 +384,11 @@ impl StateDir {
         let (dir, file) = (self.writable_dir()?, StateFile::Orders);
         let (name, text) = (file.file_name()?, file.to_json(value)?);
         let needed = file.max_bytes().min(text.len() as u64 + GROWTH_MAX);
+        if needed > dir.reserved_bytes(&name) {
+            return dir.replace(&name, text.as_bytes(), MODE).map_err(StateError::Write);
+        }
         match self.replace(file, text.as_bytes()) {
-            Err(StateError::Write(WriteError::Full { .. })) if needed <= dir.reserved_bytes(&name) => {
+            Err(StateError::Write(WriteError::Full { .. })) => {
                 dir.write_into_pool(&name, text.as_bytes(), false, &script_pool()).map_err(StateError::Write)
             }
             written => written,
@@ -393,8 +397,11 @@ impl StateDir {
 
     /// Sets room aside for [`StateDir::replace_json_using_reserve`], as far as the disk has any.
     pub fn restore_reserve(&self) {
+        // Its padding is room from the pool. Counting that would make the reserve grow with every script.
+        let orders = self.read(StateFile::Orders).ok().flatten().map_or(0, |text| text.trim_ascii_end().len() as u64);
         let room = |file: StateFile, growth| {
-            let size = self.path().join(file.as_str()).metadata().map_or(0, |file| file.len());
+            let on_disk = || self.path().join(file.as_str()).metadata().map_or(0, |file| file.len());
+            let size = if file == StateFile::Orders { orders } else { on_disk() };
             file.max_bytes().min(size + growth)
         };
         let growth = |file| GROWTH_MAX + if file == StateFile::Orders { SCRIPT_ROOM } else { 0 };
@@ -533,6 +540,32 @@ impl StateDir {
 mod tests {
     use super::*;
     use crate::host::scratch::Scratch;
+
+    #[test]
+    fn script_room_neither_grows_nor_leaks_nor_crowds_out_revocations() {
+        let scratch = Scratch::new();
+        let (root, name, pool) = (scratch.root(), StateFile::Orders.file_name().unwrap(), script_pool());
+        let rooms = |state: &StateDir| Vec::from_iter(pool.iter().map(|slot| state.dir.reserved_bytes(slot)));
+        let state = StateDir::lock(&root, "managed-run").unwrap();
+        state.replace(StateFile::Orders, b"{}").unwrap();
+        for _ in 0..3 {
+            state.restore_reserve();
+            assert_eq!(rooms(&state), [2 + SCRIPT_ROOM; 2]);
+            state.dir.write_into_pool(&name, b"{}", false, &pool).unwrap();
+        }
+
+        // A crash in the middle of such a write leaves the spare under the pending name.
+        let spare = |name: &str| state.path().join(format!("..{name}.spare.pending"));
+        let (before, revocations) = (rooms(&state), spare("orders.json"));
+        std::fs::rename(spare("scripts-1"), state.path().join(".orders.json.pending")).unwrap();
+        drop(state);
+        let state = StateDir::lock(&root, "managed-run").unwrap();
+        assert_eq!(rooms(&state), before);
+
+        std::fs::write(revocations, "").unwrap();
+        state.replace_orders_for_script(&[1]).unwrap();
+        assert!(state.read(StateFile::Orders).unwrap().unwrap().len() < 100, "it was written into the pool");
+    }
 
     #[test]
     fn one_process_writes_and_a_reader_cannot() {

@@ -127,6 +127,13 @@ impl PrivateDir {
         }
     }
 
+    /// Returns to `pool` the spare that a crash has left in the middle of a write of this file.
+    pub fn recover_into_pool(&self, name: &FileName, pool: &[FileName]) {
+        if self.check_writes_allowed().is_ok() && self.unshared_bytes(&name.pending_name()) > 0 {
+            let _ = self.return_to_pool(&name.pending_name(), pool);
+        }
+    }
+
     /// Removes a file without waiting for the disk, so a power cut may bring it back. If `pool` lacks room, it gets the file's.
     ///
     /// # Errors

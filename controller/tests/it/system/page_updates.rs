@@ -104,6 +104,50 @@ impl UpdatesSite {
 }
 
 #[test]
+fn all_packages_and_whole_output_are_downloaded() {
+    let fleet = UpdatesSite::new();
+    let UpdatesSite { site, browser, world, .. } = &fleet;
+    let node = Machine::managed(site, 1);
+    let download = |act: &str, kind: &str, answers: Vec<Value>| {
+        browser.wait_for_element(&format!("[data-act={act}]"));
+        browser.run(
+            "URL.createObjectURL = (blob) => { blob.text().then((text) => { window.saved = text; }); return '#'; }",
+        );
+        browser.run("HTMLAnchorElement.prototype.click = () => {}");
+        browser.click(&format!("[data-act={act}]"));
+        let queries = Vec::from_iter(answers.into_iter().map(|answer| fleet.answer_query(&node, kind, answer)));
+        browser.until("the file", |browser| browser.is_true("window.saved"));
+        (browser.run("return window.saved"), queries)
+    };
+
+    fleet.beat(&node, 1, &[]);
+    browser.go(&format!("/servers/{}", node.id()));
+    browser.open_tab("updates");
+    let package = |name| json!({"name": name, "current": "1", "candidate": "2", "security": name == "a"});
+    let pages =
+        [vec![package("a")], vec![package("b")], vec![]].map(|page| json!({"started": false, "packages": page}));
+    let (saved, queries) = download("all-packages", "check-updates", pages.to_vec());
+    assert_eq!((saved, &queries[2]), (json!("a 1 -> 2 (security)\nb 1 -> 2\n"), &json!({"from": 2})));
+
+    let body = json!({"interpreter": "sh", "script": "dHJ1ZQ==", "timeoutSeconds": 60}).to_string();
+    let form = json!({"kind": "exec", "nodes": [node.id()], "body": body}).to_string();
+    let view: DraftView = call(site, &world.alice, "POST", PeopleCall::MakeDraft.path(), &form).read();
+    let code = view.draft.parse().unwrap().verification_code();
+    let order = sign(site, world, &code, &view);
+    crate::page_jobs::beat(site, world, &node, &[order]);
+    let (whole, mut cut) = ("line\n".repeat(8000), lucia_proto::node::output::OutputBuffer::default());
+    cut.push(whole.as_bytes());
+    let summary = json!({"end": "done", "exitCode": 0, "startedAt": site.now(), "endedAt": site.now()});
+    report(site, &node, "results", json!({"order": order, "summary": summary, "output": cut.snapshot()}));
+    browser.go(&format!("/orders/{code}"));
+    let empty = lucia_proto::node::output::JobOutput::default();
+    let chunk = |bytes| json!({"state": "ended", "output": empty, "chunk": Base64::<30_000>::truncated(bytes)});
+    let (saved, queries) =
+        download("whole-output", "exec-status", whole.as_bytes().chunks(30_000).map(chunk).collect());
+    assert!(saved == whole && queries[1]["offset"] == 30_000, "{queries:?}");
+}
+
+#[test]
 fn updates_are_checked_and_installed_in_waves_until_one_fails() {
     let updates_site = UpdatesSite::new();
     let UpdatesSite { site, browser, .. } = &updates_site;
