@@ -277,7 +277,10 @@ impl StateDir {
         let name = FileName::hidden(LEASE).map_err(|_| StateError::Name)?;
         let owner = format!("pid {} lucia-node-agent {subcommand}", std::process::id());
         let lease = Lease::try_acquire(&dir, &name, MARKER, &owner)?;
-        dir.recover_into_pool(&StateFile::Orders.file_name()?, &script_pool());
+        // Only a managed node has the pool.
+        if script_pool().iter().any(|slot| dir.reserved_bytes(slot) > 0) {
+            dir.recover_into_pool(&StateFile::Orders.file_name()?, &script_pool());
+        }
         dir.remove_pending_files(LEFTOVERS_MAX).map_err(StateError::Write)?;
         Self { dir, lease: Some(lease) }.reject_newer_format()
     }

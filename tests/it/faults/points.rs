@@ -232,7 +232,7 @@ pub(crate) const WRITES: &[(&str, usize)] = &[
     ("agent/src/ending/cleanup.rs", 1),
     // agent/src/managed/tests/owners/removal.rs walks them, and proto/durable/src/reserve.rs the steps on a full disk.
     ("agent/src/ending/mod.rs", 8),
-    ("agent/src/host/state.rs", 18),
+    ("agent/src/host/state.rs", 19),
     ("agent/src/host/status.rs", 2),
     // For releases and their trials, agent/src/release/store/tests.rs walks them.
     ("agent/src/host/target.rs", 2),
