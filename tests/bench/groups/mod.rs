@@ -51,7 +51,7 @@ pub(crate) const GROUPS: [Group; 21] = [
     Group { name: "agent", is_default: true, measure: agent::measure },
     Group { name: "stacks", is_default: true, measure: stacks::measure },
     Group { name: "tokens", is_default: true, measure: tokens::measure },
-    Group { name: "backup", is_default: true, measure: backup::measure },
+    Group { name: "backup", is_default: false, measure: backup::measure },
     Group { name: "failover", is_default: false, measure: failover::measure },
     Group { name: "rollback", is_default: false, measure: rollback::measure },
     Group { name: "started", is_default: false, measure: started::measure },
