@@ -309,6 +309,8 @@ pub const APPLICATIONS_MAX: usize = 16;
 pub const DRAFTS_MAX: usize = 1024;
 /// Unsigned drafts per person, so that one person cannot fill the list.
 pub const DRAFTS_UNSIGNED_PER_PERSON_MAX: usize = 24;
+/// Commands that one person's script may run at once. Each has a connection, and for a moment an unsigned draft.
+pub const COMMANDS_AT_ONCE_MAX: usize = 64;
 /// Signed, pending orders per owner, so that one owner cannot fill the list.
 pub const ORDERS_PER_OWNER_MAX: usize = 256;
 /// What an owner signs with each request: method, path and hash of the body.

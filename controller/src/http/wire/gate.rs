@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use lucia_proto::base::limits::{MACHINES_MAX, OWNER_PROOFS_PER_SECOND, PROOFS_PER_SECOND};
+use lucia_proto::base::limits::{COMMANDS_AT_ONCE_MAX, MACHINES_MAX, OWNER_PROOFS_PER_SECOND, PROOFS_PER_SECOND};
 use lucia_proto::base::network::Network;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -55,7 +55,7 @@ impl Allowance {
     const fn connections(self) -> usize {
         match self {
             Self::Machine => 16,
-            Self::Person => 64,
+            Self::Person => COMMANDS_AT_ONCE_MAX,
         }
     }
 

@@ -214,7 +214,7 @@ impl Orders {
         self.audit.run_audited(requester, &act, || {
             let now = self.clock.now();
             let new = self.validate_new_draft(draft, requester, now)?;
-            self.store_draft(&mut lock(&self.book), new, now)
+            self.store_draft(&mut lock(&self.book), new, requester, now)
         })
     }
 
@@ -276,6 +276,7 @@ impl Orders {
         &self,
         orders: &mut OrderBook,
         draft: TrackedOrder,
+        requester: &Requester,
         now: UnixTime,
     ) -> Result<DraftView, Refusal> {
         if let Some(existing) = orders.find_including_archive(&draft.id.verification_code())? {
@@ -288,7 +289,7 @@ impl Orders {
             let message = "Another draft has the same code; draft the order again to get a new code.";
             return Err(Refusal::new(Code::VerificationCodeCollision, message));
         }
-        Store::without_entries(|| orders.evict_to_fit_order(&draft, now, &self.fleet))?;
+        Store::without_entries(|| orders.evict_to_fit_order(&draft, requester, now, &self.fleet))?;
         let answer = draft_view(&draft);
         orders.save(draft)?;
         Ok(answer)

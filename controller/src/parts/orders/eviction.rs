@@ -6,12 +6,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use lucia_people::api::audit::AuditVia;
 use lucia_people::api::waves::UNSHARED_WAVES_MAX;
 use lucia_proto::base::bounded::Label;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::{
-    DRAFTS_BYTES_MAX, DRAFTS_MAX, DRAFTS_UNSIGNED_PER_PERSON_MAX, ORDERS_PER_OWNER_MAX, OWNERS_MAX,
+    COMMANDS_AT_ONCE_MAX, DRAFTS_BYTES_MAX, DRAFTS_MAX, DRAFTS_UNSIGNED_PER_PERSON_MAX, ORDERS_PER_OWNER_MAX,
+    OWNERS_MAX,
 };
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::owner_queue::Outcome;
@@ -22,10 +24,11 @@ use lucia_proto::owners::owner::OwnerId;
 use super::book::OrderBook;
 use super::progress::TrackedOrder;
 use super::stacks::revisions_in_use;
+use crate::parts::audit::Requester;
 use crate::parts::fleet::Fleet;
 use crate::refusal::Refusal;
 
-/// Unsigned drafts beyond their authors' limits, in total. Only a rollout for a large fleet may add to them.
+/// Unsigned drafts beyond their authors' limits, in total. Only commands at once and rollouts for a large fleet add to them.
 const SURPLUS_DRAFTS_MAX: usize = 80;
 
 // Even with a full roster, plus root and the controller's own user on the socket, room is left for signed orders.
@@ -43,6 +46,7 @@ impl OrderBook {
     pub(super) fn evict_to_fit_order(
         &mut self,
         new: &TrackedOrder,
+        requester: &Requester,
         now: UnixTime,
         fleet: &Fleet,
     ) -> Result<(), Refusal> {
@@ -75,7 +79,7 @@ impl OrderBook {
             return Err(Refusal::new(Code::RegistryFull, message));
         }
         // Otherwise a stolen cookie could block a revocation with drafts in its owner's name.
-        self.enforce_draft_limit(&new.row.drafted_by, self.draft_limit_for(new), |entry| {
+        self.enforce_draft_limit(&new.row.drafted_by, self.draft_limit_for(new, requester), |entry| {
             new.body.is_revocation() || is_ended(entry)
         })?;
         while self.all().count() >= DRAFTS_MAX || Self::memory_bytes(self.all()) + bytes > DRAFTS_BYTES_MAX {
@@ -153,7 +157,10 @@ impl OrderBook {
     }
 
     /// A rollout's orders are all drafted before the first is signed, so those beyond [`UNSHARED_WAVES_MAX`] raise the limit.
-    fn draft_limit_for(&self, new: &TrackedOrder) -> usize {
+    /// So does the owner key, since each of many commands at once has a draft until its next call signs it.
+    fn draft_limit_for(&self, new: &TrackedOrder, requester: &Requester) -> usize {
+        let has_key = matches!(requester, Requester::Owner { via: AuditVia::Key, .. });
+        let extra_commands = if has_key { COMMANDS_AT_ONCE_MAX - DRAFTS_UNSIGNED_PER_PERSON_MAX } else { 0 };
         let extra_waves = new.row.wave.as_ref().map_or(0, |wave| wave.orders.len().saturating_sub(UNSHARED_WAVES_MAX));
         let mut drafts_of_others: BTreeMap<&Label, usize> = BTreeMap::new();
         for entry in
@@ -163,7 +170,7 @@ impl OrderBook {
         }
         let surplus: usize =
             drafts_of_others.values().map(|count| count.saturating_sub(DRAFTS_UNSIGNED_PER_PERSON_MAX)).sum();
-        DRAFTS_UNSIGNED_PER_PERSON_MAX + extra_waves.min(SURPLUS_DRAFTS_MAX.saturating_sub(surplus))
+        DRAFTS_UNSIGNED_PER_PERSON_MAX + (extra_commands + extra_waves).min(SURPLUS_DRAFTS_MAX.saturating_sub(surplus))
     }
 
     /// Limits one person's unsigned drafts, evicting those that `is_ended` picks.

@@ -112,7 +112,7 @@ impl Orders {
             for (number, mut entry) in (1..).zip(waves) {
                 entry.row.wave = Some(WaveRow { shared: shared_waves(&form, number - 1), ..wave.clone() });
                 // The audit entry commits with the last wave, since any of them may be refused.
-                let store = || self.store_draft(&mut book, entry, now);
+                let store = || self.store_draft(&mut book, entry, requester, now);
                 if let Err(refusal) = if number == wave.orders.len() { store() } else { Store::without_entries(store) }
                 {
                     let undo = |id| if book.get(id).is_some() { book.remove(id) } else { Ok(()) };

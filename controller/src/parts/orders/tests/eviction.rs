@@ -1,9 +1,11 @@
 //! Eviction: no one can push out what another person needs.
 
+use lucia_people::api::audit::AuditVia;
 use lucia_people::api::order_state::DraftState;
 use lucia_people::api::waves::{ROLLOUT_ORDERS_MAX, WaveRules};
 use lucia_proto::base::limits::{
-    DRAFTS_MAX, DRAFTS_PER_ANSWER_MAX, DRAFTS_UNSIGNED_PER_PERSON_MAX, ORDER_LIFETIME_MAX, ORDERS_PER_OWNER_MAX,
+    COMMANDS_AT_ONCE_MAX, DRAFTS_MAX, DRAFTS_PER_ANSWER_MAX, DRAFTS_UNSIGNED_PER_PERSON_MAX, ORDER_LIFETIME_MAX,
+    ORDERS_PER_OWNER_MAX,
 };
 use lucia_proto::files::owner_queue::Outcome;
 use lucia_proto::orders::{Body, Draft, OrderId, OrderKind};
@@ -24,7 +26,7 @@ fn person(fleet: &OrderWorld, n: usize) -> Requester {
         id: fleet.alice.id.clone(),
         name: format!("p{n}").parse().unwrap(),
         from: std::net::Ipv4Addr::LOCALHOST.into(),
-        via: lucia_people::api::audit::AuditVia::Session,
+        via: AuditVia::Session,
     }
 }
 
@@ -136,6 +138,22 @@ fn unsigned_drafts_cannot_evict_other_peoples() {
 }
 
 #[test]
+fn commands_at_once_may_all_draft_before_any_signs() {
+    let (world, fleet) = world_with_owners();
+    let (orders, on_page) = (&world.parts.orders, person(&fleet, 0));
+    let Requester::Owner { id, name, from, .. } = on_page.clone() else { unreachable!() };
+    let with_key = Requester::Owner { id, name, from, via: AuditVia::Key };
+    let drafts = Vec::from_iter((0..COMMANDS_AT_ONCE_MAX as u64).map(|n| nth_draft(&fleet, n)));
+    drafts.iter().for_each(|draft| drop(orders.add_draft(draft.clone(), &with_key).unwrap()));
+    for by in [&with_key, &on_page] {
+        assert_refused(orders.add_draft(nth_draft(&fleet, 999), by), Code::RegistryFull, "owner:p0");
+    }
+    for draft in &drafts {
+        orders.add_signature_and_dispatch(&code_of(draft), fleet.alice.sign(draft), &with_key).unwrap();
+    }
+}
+
+#[test]
 fn pending_orders_are_limited_per_owner() {
     let (world, fleet) = world_with_owners();
     let most = u64::try_from(ORDERS_PER_OWNER_MAX).unwrap();
@@ -220,7 +238,7 @@ fn largest_rollouts_fit_until_the_shared_surplus_is_used() {
         };
         let stored = waves.into_iter().map_while(|mut wave| {
             wave.row.wave = Some(row.clone());
-            orders.store_draft(&mut lock(&orders.book), wave, fleet.now).ok()
+            orders.store_draft(&mut lock(&orders.book), wave, &person(&fleet, author), fleet.now).ok()
         });
         stored.count()
     };

@@ -14,7 +14,10 @@ fn as_owner(fleet: &Quickstart, script: &str) -> String {
     );
     let output = fleet.laptop.exec(&["runuser", "-u", "alice", "--", "sh", "-c", &script]).unwrap();
     let notes = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success() && !notes.contains("limiting requests"), "{notes:.6000}");
+    let is_signing_screen =
+        |line: &&str| ["Runs ", "| ", "On ", "Signed ", "Follow "].iter().any(|it| line.starts_with(it));
+    let others = Vec::from_iter(notes.lines().filter(|line| !is_signing_screen(line))).join("\n");
+    assert!(output.status.success() && !notes.contains("limiting requests"), "{others:.6000}");
     String::from_utf8(output.stdout).unwrap()
 }
 
@@ -37,6 +40,12 @@ fn loops_and_bursts_succeed_and_run_nothing_twice() {
         let script = "until [ -e /run/go ]; do sleep 1; done; echo $i >>/run/burst";
         for range in ["1 40", "41 70"] {
             let start = format!("ctl exec web-1 --yes --no-wait -c \"{script}\" & all=\"$all $!\"");
+            // They wait for the controller, and so go through their calls in step.
+            sh(&fleet.site, "systemctl kill -s STOP lucia-controller");
+            sh(
+                &fleet.site,
+                "systemd-run -q --on-active=3 --timer-property=AccuracySec=1ms systemctl kill -s CONT lucia-controller",
+            );
             as_owner(fleet, &format!("for i in $(seq {range}); do {start}; done; for one in $all; do wait $one; done"));
         }
         eventually(&fleet.site, "[ $(luciactl orders | grep -c -E ' (queued|running) ') -ge 64 ]");
