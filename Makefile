@@ -66,7 +66,8 @@ lint: ## check formatting and dependencies, and run Clippy, rustdoc and shellche
 	$(CARGO) fmt --all --check
 	shellcheck qualification/*.sh tests/*.sh tests/*/*.sh docs/examples/*.sh systemd/run-provisioning-helper .ci/* debian/*.sh debian/*.p*inst debian/*.p*rm debian/add-repository debian/tests/site debian/tests/agent
 	$(DENY) check bans licenses sources
-	$(CARGO) clippy --workspace --all-targets --test bench --test store-release -- -D warnings
+	$(CARGO) clippy --workspace --all-targets -- -D warnings
+	$(CARGO) clippy --workspace --test bench --test store-release -- -D warnings
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --workspace --lib --bin luciactl --examples --no-deps --document-private-items
 
 advisories: ## check the dependencies against the RustSec database; needs the internet

@@ -14,8 +14,8 @@ cd "$(dirname "$0")/.."
 tier=${1:-}
 pattern=${2:-}
 cargo=qualification/cargo.sh
-# Always the whole workspace: with fewer packages, dependencies get other features and are compiled again.
-targets=(--workspace --tests)
+# One build for each, because beside --tests cargo ignores a test that is named.
+targets=(--tests)
 # Tests also wait, so more run at once than there are cores; the most where none boots a machine or a browser.
 at_once=$(($(nproc) + 5))
 case $tier in
@@ -27,7 +27,7 @@ case $tier in
     ;;
   all) wanted=. unwanted='soak_only|opt_in' limit=20m ;;
   soak)
-    wanted=. unwanted=opt_in limit=3h targets+=(--test bench)
+    wanted=. unwanted=opt_in limit=3h targets+=(--test=bench)
     export LUCIA_SOAK=1
     ;;
   opt_in) wanted='[\t:]opt_in::' unwanted=soak_only limit=3h at_once=1 ;;
@@ -44,8 +44,10 @@ trap 'rm -rf "$work"' EXIT
 mkdir -p target
 log=$PWD/target/$tier.log
 
-# This also builds the programs that the tests start.
-$cargo test "${targets[@]}" --no-run --message-format json-render-diagnostics >"$work/built" || exit 2
+# This also builds the programs that the tests start. With fewer packages, dependencies get other features and are compiled again.
+for target in "${targets[@]}"; do
+  $cargo test --workspace "$target" --no-run --message-format json-render-diagnostics || exit 2
+done >"$work/built"
 if [ "$tier" = test ]; then
   # A test that needs one of these must fail on every machine, and not only on a fresh one.
   mkdir "$work/bin"

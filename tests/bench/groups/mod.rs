@@ -36,6 +36,7 @@ use crate::size::Size;
 pub(crate) struct Group {
     pub(crate) name: &'static str,
     /// If not, it runs only when `ONLY` names it.
+    #[allow(dead_code, reason = "the test of the benchmark runs every group")]
     pub(crate) is_default: bool,
     measure: fn(bin: &Path, Size, &mut Figures) -> Result<(), Failure>,
 }
