@@ -96,7 +96,7 @@ pub(crate) fn run(host: &Host) -> Result<(), Failure> {
 fn run_agent(host: &Host, address: &str, arguments: &[&str], input: &str) -> Result<ExitStatus, Failure> {
     let mut agent = host.agent();
     agent.arg("join").args(arguments).stdin(Stdio::piped());
-    // The agent verifies a name, never an address.
+    // The address of a site that takes announcements need not be in its certificate, but this name is.
     if matches!(split_address(address)?.0, ServerName::IpAddress(_)) {
         agent.args(["--controller-name", FLEET_SERVER_NAME]);
     }

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 
 use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_daemon::text_file;
-use lucia_proto::base::names::DnsName;
 use lucia_proto::pki::chain;
+use lucia_proto::pki::endpoint_names::EndpointName;
 use serde::Deserialize;
 
 use super::proxy::{Proxy, ProxyCa, format_authority, parse_certificates};
@@ -73,8 +73,8 @@ pub struct Config {
     pub host: String,
     /// Port to connect to.
     pub port: u16,
-    /// The name its certificate must have.
-    pub name: DnsName,
+    /// The name or address that its certificate must have.
+    pub name: EndpointName,
     /// Path of the root certificate.
     pub root_file: PathBuf,
     /// The proxy for all calls; `None` for direct connections.
@@ -115,7 +115,7 @@ impl Config {
             .map_err(|error| Failure::new(format!("{}: {}", path.display(), error.to_string().trim())))?;
         let (host, port) = parse_host_and_port(&raw.controller_url, "https://")
             .ok_or_else(|| invalid_setting_error(path, "controller-url", "https://HOST:PORT without a path"))?;
-        let name = raw.controller_name.parse::<DnsName>();
+        let name = raw.controller_name.parse::<EndpointName>();
         let name = name.map_err(|rule| invalid_setting_error(path, "controller-name", rule))?;
         let root_file = raw.root_file.unwrap_or_else(|| DEFAULT_ROOT_FILE.into());
         if !root_file.is_absolute() {

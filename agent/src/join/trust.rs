@@ -5,9 +5,9 @@ use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_daemon::text_file;
 use lucia_durable::{DirRules, FileName, Owner, PrivateDir};
 use lucia_proto::base::digest::Digest;
-use lucia_proto::base::names::DnsName;
 use lucia_proto::orders::join_tokens::JoinToken;
 use lucia_proto::pki::chain;
+use lucia_proto::pki::endpoint_names::EndpointName;
 
 use crate::client::config::{Config, DEFAULT_ROOT_FILE, TrustConfig, parse_host_and_port};
 use crate::client::proxy::Proxy;
@@ -25,7 +25,7 @@ pub struct FleetAddress {
     root_sha256: Option<Digest>,
     /// The name in the controller's certificate [default: the host of URL]
     #[arg(long, value_name = "NAME", requires = "fleet")]
-    controller_name: Option<DnsName>,
+    controller_name: Option<EndpointName>,
     /// Reach the controller through this HTTP proxy
     #[arg(long, value_name = "URL", requires = "fleet", value_parser = parse_proxy_url)]
     proxy: Option<Proxy>,
@@ -78,9 +78,7 @@ impl FleetAddress {
                 root_file.display()
             )));
         }
-        let is_address = host.parse::<std::net::IpAddr>().is_ok();
-        let name = self.controller_name.clone().or_else(|| host.parse().ok().filter(|_| !is_address));
-        let name = name.ok_or_else(|| Failure::new(format!("{host} is not a DNS name. Add --controller-name NAME")))?;
+        let name = self.controller_name.clone().map_or_else(|| host.parse(), Ok)?;
         let proxy = self.proxy.clone().or_else(|| former.as_ref()?.proxy.clone());
         let config = Config { host, port, name, root_file, proxy };
         if pinned.is_some() && former.as_ref() == Some(&config) {

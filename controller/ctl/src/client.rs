@@ -37,10 +37,11 @@ use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::queries::QueryKind;
 use lucia_proto::orders::{OrderSignature, ParsedDraft};
-use lucia_proto::owners::owner::{OwnerId, PageOrigin};
+use lucia_proto::owners::owner::OwnerId;
 use lucia_proto::owners::owner_proof::{Method, OWNER_PROOF_HEADER, OwnerProof, OwnerRequest, Target};
 use lucia_proto::pki::bundle::CaCutoff;
 use lucia_proto::pki::chain::Root;
+use lucia_proto::pki::controller_url::ControllerUrl;
 use lucia_proto::pki::key::{Signer, VerificationCode};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -111,7 +112,7 @@ impl OwnerIdentity {
     /// # Errors
     /// If TLS cannot be set up.
     pub(crate) fn new(
-        controller: &PageOrigin,
+        controller: &ControllerUrl,
         root: Root,
         key: OwnerSigner,
         key_file: &Path,

@@ -23,7 +23,8 @@ use std::time::Duration;
 use clap::Args;
 use lucia_proto::base::text::escape;
 use lucia_proto::checked_text;
-use lucia_proto::owners::owner::{OwnerName, PageOrigin};
+use lucia_proto::owners::owner::OwnerName;
+use lucia_proto::pki::controller_url::ControllerUrl;
 use serde::{Deserialize, Serialize};
 
 use crate::files::{self, FileError, parent_dir};
@@ -91,7 +92,7 @@ pub(crate) enum Context {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct OwnerContext {
-    pub(crate) controller: PageOrigin,
+    pub(crate) controller: ControllerUrl,
     /// The only trusted root.
     pub(crate) root: PathBuf,
     pub(crate) name: OwnerName,
@@ -107,7 +108,7 @@ pub(crate) struct ContextEntry {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) socket: Option<PathBuf>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) controller: Option<PageOrigin>,
+    pub(crate) controller: Option<ControllerUrl>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) root: Option<PathBuf>,
     #[serde(default, skip_serializing_if = "Option::is_none")]

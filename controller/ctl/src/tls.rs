@@ -11,9 +11,9 @@ use lucia_daemon::tls::{
     FetchRootError, TlsFailure, classify_error, fetch_pinned_root, http_client_config_with_cutoff, is_revoked_ca,
 };
 use lucia_proto::base::digest::Digest;
-use lucia_proto::owners::owner::PageOrigin;
 use lucia_proto::pki::bundle::CaCutoff;
 use lucia_proto::pki::chain::Root;
+use lucia_proto::pki::controller_url::ControllerUrl;
 use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -26,22 +26,19 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A controller's address, and the name that its certificate must have.
 pub(crate) struct Address {
-    host: String,
-    port: u16,
+    url: ControllerUrl,
     name: ServerName<'static>,
 }
 
 impl Address {
-    pub(crate) fn new(controller: &PageOrigin) -> Result<Self, CallError> {
-        let host = controller.rp_id().to_owned();
-        let port = controller.as_str().rsplit_once(':').and_then(|(_, port)| port.parse().ok()).unwrap_or(443);
-        let name = ServerName::try_from(host.clone()).map_err(|error| CallError::Root(error.to_string()))?;
-        Ok(Self { host, port, name })
+    pub(crate) fn new(controller: &ControllerUrl) -> Result<Self, CallError> {
+        let name = ServerName::try_from(controller.host.to_string());
+        Ok(Self { url: controller.clone(), name: name.map_err(|error| CallError::Root(error.to_string()))? })
     }
 
     /// Returns the `Host` header.
     pub(crate) fn authority(&self) -> String {
-        format!("{}:{}", self.host, self.port)
+        self.url.authority()
     }
 
     pub(crate) async fn fetch_root_if_matching(&self, expected_sha256: Digest) -> Result<Option<Root>, CallError> {
@@ -54,16 +51,17 @@ impl Address {
     }
 
     async fn connect<S>(&self, handshake: impl AsyncFn(TcpStream) -> io::Result<S>) -> Result<S, CallError> {
+        let host = self.url.host.to_string();
         let connected =
-            Dialer::new(&self.host, self.port).connect(CONNECT_TIMEOUT, async |_, tcp| handshake(tcp).await).await;
+            Dialer::new(&host, self.url.port).connect(CONNECT_TIMEOUT, async |_, tcp| handshake(tcp).await).await;
         connected.map_err(|unreached| match unreached {
             ConnectError::TimedOut => self.unreachable_error(io::ErrorKind::TimedOut.into()),
-            ConnectError::Resolve(source) => CallError::Resolve(self.host.clone(), source),
+            ConnectError::Resolve(source) => CallError::Resolve(host, source),
             ConnectError::Connect { source, .. } => self.unreachable_error(source),
             ConnectError::Unusable { error, .. } => match classify_error(&error) {
                 TlsFailure::Time => CallError::Clock(self.authority()),
                 TlsFailure::Certificate if is_revoked_ca(&error) => CallError::RevokedCa(self.authority()),
-                TlsFailure::Certificate => CallError::Stranger(self.authority(), self.host.clone()),
+                TlsFailure::Certificate => CallError::Stranger(self.authority(), host),
                 TlsFailure::NameRefused => CallError::NameRefused(self.authority()),
                 TlsFailure::Connection => CallError::Dropped(self.authority()),
                 TlsFailure::Protocol => self.unreachable_error(error),
@@ -84,7 +82,7 @@ pub(crate) struct Tls {
 
 impl Tls {
     /// Creates a connector that trusts only `root`, except for the CAs that `cutoff` revokes.
-    pub(crate) fn new(controller: &PageOrigin, root: &Root, cutoff: CaCutoff) -> Result<Self, CallError> {
+    pub(crate) fn new(controller: &ControllerUrl, root: &Root, cutoff: CaCutoff) -> Result<Self, CallError> {
         let config = http_client_config_with_cutoff(root, Arc::new(move || cutoff))
             .map_err(|error| CallError::Root(error.to_string()))?;
         Ok(Self { address: Address::new(controller)?, connector: TlsConnector::from(Arc::new(config)) })

@@ -4,6 +4,7 @@ pub mod bundle;
 pub mod certificate;
 mod certificate_error;
 pub mod chain;
+pub mod controller_url;
 pub mod csr;
 pub mod endpoint_names;
 pub mod envelope;

@@ -6,7 +6,8 @@ use lucia_people::api::host_api::StatusView;
 use lucia_people::text::table::{Screen, plain_cell, plain_cell_or, render_table_or_message};
 use lucia_proto::base::code::Code;
 use lucia_proto::base::digest::Digest;
-use lucia_proto::owners::owner::{self, OwnerId, OwnerName, PageOrigin, Role};
+use lucia_proto::owners::owner::{self, OwnerId, OwnerName, Role};
+use lucia_proto::pki::controller_url::ControllerUrl;
 use lucia_proto::pki::key::{Fingerprint, VerificationCode};
 use serde::Serialize;
 
@@ -138,7 +139,7 @@ fn describe_context(name: &ContextName, context: &context::Context) -> String {
     match context {
         context::Context::Socket(socket) => push_field(&mut out, "socket", &files::display_path(socket)),
         context::Context::Owner(OwnerContext { controller, root, name, key, .. }) => {
-            push_field(&mut out, "controller", controller.as_str());
+            push_field(&mut out, "controller", &controller.to_string());
             push_field(&mut out, "root", &files::display_path(root));
             push_field(&mut out, "name", name.as_str());
             push_field(&mut out, "key", &files::display_path(key));
@@ -152,7 +153,7 @@ fn describe_context(name: &ContextName, context: &context::Context) -> String {
 #[serde(rename_all = "camelCase")]
 struct WhoamiReport {
     context: Option<ContextName>,
-    controller: PageOrigin,
+    controller: ControllerUrl,
     fleet: Digest,
     name: OwnerName,
     owner: OwnerId,
@@ -173,7 +174,7 @@ impl WhoamiReport {
         push_fingerprint(&mut out, "fingerprint", &self.fingerprint);
         push_field(&mut out, "owner", self.owner.as_str());
         push_optional_field(&mut out, "context", self.context.as_ref());
-        push_field(&mut out, "controller", self.controller.as_str());
+        push_field(&mut out, "controller", &self.controller.to_string());
         push_field(&mut out, "fleet", &format!("root {}", self.fleet));
         out
     }

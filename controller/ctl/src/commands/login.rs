@@ -17,8 +17,9 @@ use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::{APPLICATION_LIFETIME, SSH_KEY_LINE_MAX};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::owners::application::Application;
-use lucia_proto::owners::owner::{self, Owner, OwnerName, PageOrigin};
+use lucia_proto::owners::owner::{self, Owner, OwnerName};
 use lucia_proto::pki::chain::Root;
+use lucia_proto::pki::controller_url::ControllerUrl;
 use lucia_proto::pki::key::{Fingerprint, PrivateKey, VerificationCode};
 use serde::Serialize;
 
@@ -56,7 +57,7 @@ problems! {
             ["use a separate context for this fleet with --context NAME"];
         NoRootHash = "", USAGE, ["the SHA-256 of the fleet's root certificate is required, all 64 hex digits"],
             ["Pass it with --root-sha256 HEX. On the site's host, lucia-enrollment-worker status shows it."];
-        RootMismatch(controller: PageOrigin) = "root_mismatch", FAILED,
+        RootMismatch(controller: ControllerUrl) = "root_mismatch", FAILED,
             ["{controller} did not present a root certificate with that SHA-256. Nothing was sent or written."],
             ["Compare the address and the SHA-256 with lucia-enrollment-worker status on the site's host. If both are right, \
               someone may be intercepting the connection."];
@@ -85,9 +86,9 @@ HEX is the SHA-256 of the fleet's root certificate. Get it from the site's host,
 lucia-enrollment-worker setup and status show it. Your key never leaves this computer.
 Run the same command again to reapply with the same key.")]
 pub(crate) struct Login {
-    /// The controller's address, with the name in its certificate: https://NAME or https://NAME:PORT.
-    #[arg(value_name = "URL", value_parser = parse_origin)]
-    url: PageOrigin,
+    /// The controller's URL, with a name or an address that setup gave the site: https://HOST or https://HOST:PORT.
+    #[arg(value_name = "URL")]
+    url: ControllerUrl,
     /// Fetch the root certificate from the controller, and trust it only if it has this SHA-256. Asked for if omitted.
     #[arg(long, value_name = "HEX", value_parser = Digest::parse_lenient)]
     root_sha256: Option<Digest>,
@@ -108,15 +109,6 @@ pub(crate) struct Login {
     /// Exit without waiting for approval.
     #[arg(long)]
     no_wait: bool,
-}
-
-/// Parses a typed URL, ignoring a trailing slash and port 443.
-fn parse_origin(text: &str) -> Result<PageOrigin, String> {
-    let plain = text.strip_suffix('/').unwrap_or(text);
-    let plain = plain.strip_suffix(":443").unwrap_or(plain);
-    plain.parse().map_err(|_| {
-        "expected https:// and a lower-case name, such as https://controller.lucia.home.arpa:8443".to_owned()
-    })
 }
 
 /// What `--json` prints.
@@ -142,7 +134,12 @@ pub(super) async fn login(invocation: &Invocation, args: Login) -> Result<(), Fa
     let mut config = Config::load(place)?;
     let name = match &place.context {
         Some(name) => name.clone(),
-        None => controller.rp_id().parse().map_err(|_| LoginError::Name(controller.to_string()))?,
+        None => controller
+            .host
+            .to_string()
+            .replace(':', "_")
+            .parse()
+            .map_err(|_| LoginError::Name(controller.to_string()))?,
     };
     let key_name = if args.ssh_agent.is_some() { AGENT_KEY } else { KEY };
     let entry = ContextEntry {
@@ -232,7 +229,7 @@ fn import_agent_key(
     Ok(backend)
 }
 
-async fn fetch_root(controller: &PageOrigin, expected_sha256: Option<Digest>) -> Result<Root, Failure> {
+async fn fetch_root(controller: &ControllerUrl, expected_sha256: Option<Digest>) -> Result<Root, Failure> {
     let expected = match expected_sha256 {
         Some(given) => given,
         None => fingerprint::prompt_fingerprint_digits("Root SHA-256, as shown on the site's host: ", false)?
@@ -372,21 +369,5 @@ mod tests {
         assert!(is_retryable(&CallError::Silent));
         assert!(!is_retryable(&CallError::Stranger(String::new(), String::new())));
         assert!(!is_retryable(&CallError::Strange(String::new())));
-    }
-
-    #[test]
-    fn an_address_is_a_name_over_https() {
-        for (text, want) in [
-            ("https://controller.test", Some("https://controller.test")),
-            ("https://controller.test/", Some("https://controller.test")),
-            ("https://controller.test:443", Some("https://controller.test")),
-            ("https://controller.test:8443/", Some("https://controller.test:8443")),
-            ("http://controller.test", None),
-            ("https://a@controller.test", None),
-            ("https://controller.test/path", None),
-            ("controller.test", None),
-        ] {
-            assert_eq!(parse_origin(text).ok().as_ref().map(PageOrigin::as_str), want, "{text}");
-        }
     }
 }

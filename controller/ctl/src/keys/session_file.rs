@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use lucia_people::api::read_only::ReadScope;
 use lucia_proto::base::digest::Digest;
-use lucia_proto::owners::owner::PageOrigin;
+use lucia_proto::pki::controller_url::ControllerUrl;
 use lucia_proto::pki::key::{NodePublicKey, PrivateKey, Signature, Signer};
 use serde::{Deserialize, Serialize};
 
@@ -86,7 +86,7 @@ pub(crate) struct SessionFile {
 }
 
 impl SessionFile {
-    pub(crate) fn new(controller: &PageOrigin, fleet: Digest, owner_key_file: &Path) -> Self {
+    pub(crate) fn new(controller: &ControllerUrl, fleet: Digest, owner_key_file: &Path) -> Self {
         let directory = files::parent_dir(owner_key_file).unwrap_or_else(|| Path::new("."));
         let directory = directory.canonicalize().unwrap_or_else(|_| directory.to_owned());
         let file = directory.join(owner_key_file.file_name().unwrap_or_default());
