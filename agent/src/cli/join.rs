@@ -8,12 +8,13 @@ use lucia_daemon::exit::Exit;
 use lucia_daemon::failure::Failure;
 use lucia_proto::node::agent::KeyStorage;
 use lucia_proto::node::heartbeat::DirectoryState;
+use lucia_proto::node::prepared_join::PreparedJoin;
 use nix::sys::signal::{SigSet, Signal};
 
 use super::installer::{InstallerSession, block_on, require_root, wipe_and_report, with_refusal};
 use super::key_options::{TpmOption, require_key_survives_restart};
 use super::provision;
-use super::show::print;
+use super::show::{print, print_json};
 use crate::client::tls;
 use crate::directory::change::{ChangeContext, ChangeError, needs_drop_in};
 use crate::directory::ldap::Ldaps;
@@ -75,10 +76,13 @@ pub(super) struct JoinArguments {
     /// Give up if the machine is not approved in this time [default: keep waiting]
     #[arg(long, value_name = "SECONDS")]
     timeout: Option<u32>,
+    /// Only check this machine and the controller, create the key, and print its fingerprint as JSON
+    #[arg(long, conflicts_with_all = ["token_file", "provisioning_token", "timeout"])]
+    prepare: bool,
 }
 
 pub(super) fn run(root: &Root, arguments: &JoinArguments) -> Result<(), Exit> {
-    let JoinArguments { fleet, token_file, provisioning_token, choices, tpm, timeout } = arguments;
+    let JoinArguments { fleet, token_file, provisioning_token, choices, tpm, timeout, prepare } = arguments;
     require_root("join")?;
     let is_leaving = match Ending::find_at(root) {
         Some(ending) if !ending.wipes() => return Err(Exit::failed(format!("this machine was {}", ending.describe()))),
@@ -100,6 +104,9 @@ pub(super) fn run(root: &Root, arguments: &JoinArguments) -> Result<(), Exit> {
     tpm.check(root)?;
     require_key_survives_restart(root)?;
     block_on(fleet.fetch_and_pin_root(root))??;
+    if let Some(InstalledFacts { node_id, .. }) = former.clone().filter(|_| *prepare) {
+        return print_json(&PreparedJoin::Node { node_id });
+    }
 
     // The daemon locks the state directory. Stopping it also shows early whether systemd responds.
     let is_node = former.is_some() && StateDir::subcommand_holding_lock(root)?.is_some();
@@ -107,6 +114,10 @@ pub(super) fn run(root: &Root, arguments: &JoinArguments) -> Result<(), Exit> {
     control_service(ServiceAction::StopAgent)?;
     if is_leaving {
         wipe_and_report(root, "join")?;
+    }
+    if *prepare {
+        let fingerprint = InstallerSession::open(root, "join", Some(tpm.storage()))?.key.public().fingerprint();
+        return print_json(&PreparedJoin::Machine { hostname: plan.joined.name, fingerprint });
     }
     let admitted = wait_for_admission(
         root,
@@ -270,19 +281,20 @@ async fn wait_until_agent_is_ready_or_exits(root: &Root) -> Option<AgentStatus> 
 }
 
 fn print_summary(root: &Root, facts: &InstalledFacts, status: &AgentStatus, choices: &JoinChoices) {
-    print(match (facts.uses_directory(), status.directory.as_ref().map(|report| report.state), choices.directory) {
-        (true, Some(DirectoryState::Ready), _) => "Directory: in use.",
-        (true, Some(_), _) => "Directory: not working yet; the agent keeps trying. See `lucia-node-agent why`.",
-        (true, None, _) => "Directory: the fleet has none.",
-        (false, _, true) => "Directory: not used, because this machine has its own sssd configuration.",
-        (false, _, false) => "Directory: not used (see --directory).",
-    });
-    if let Some(storage) = key::read_storage(root) {
+    match (facts.uses_directory(), status.directory.as_ref().map(|report| report.state), choices.directory) {
+        (true, Some(DirectoryState::Ready), _) => print("Directory: in use."),
+        (true, Some(_), _) => print("Directory: not working yet; the agent keeps trying. See `lucia-node-agent why`."),
+        (true, None, _) => print("Directory: the fleet has none."),
+        (false, _, true) => print("Directory: not used, because this machine has its own sssd configuration."),
+        (false, _, false) => {}
+    }
+    if let Some(storage) = key::read_storage(root).filter(|storage| *storage == KeyStorage::Tpm) {
         print(&format!("Key: {storage}."));
     }
     let accounts: Vec<_> = policy::read(root).local_accounts.iter().map(ToString::to_string).collect();
-    let accounts = if accounts.is_empty() { "none (see --ssh-account)".to_owned() } else { accounts.join(", ") };
-    print(&format!("Local accounts that owners may give SSH keys: {accounts}."));
+    if !accounts.is_empty() {
+        print(&format!("Local accounts that owners may give SSH keys: {}.", accounts.join(", ")));
+    }
     if !root.join(AGENT_ENABLED).exists() {
         print("The agent will not start at boot until you run `systemctl enable lucia-node-agent`.");
     }

@@ -16,6 +16,7 @@ pub mod liveness;
 pub mod logs;
 pub mod output;
 pub mod phase;
+pub mod prepared_join;
 pub mod provisioning;
 pub mod queries;
 pub mod registration;

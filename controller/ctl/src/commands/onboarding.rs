@@ -199,7 +199,9 @@ pub(super) fn push_inventory(out: &mut String, machine: &MachineView) {
             &format!("{}, kernel {}", escape(system.os.as_str()), escape(system.kernel.as_str())),
         );
         push_field(out, "joins as", system.requested_name.as_str());
-        push_field(out, "directory", if system.wants_directory { "requested" } else { "not used" });
+        if system.wants_directory {
+            push_field(out, "directory", "requested");
+        }
     }
     if let Some(twin) = &machine.same_machine_id {
         push_field(out, "warning", &twin.warning());
