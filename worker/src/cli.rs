@@ -19,7 +19,7 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use clap::{CommandFactory as _, Parser, Subcommand};
+use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use lucia_daemon::exit::{self, Exit};
 use lucia_proto::node::provisioning::is_jwt_argument;
 use lucia_proto::orders::join_tokens::contains_join_token;
@@ -35,30 +35,14 @@ Examples:
   lucia-enrollment-worker owner approve
   lucia-enrollment-worker backup setup --to /mnt/backup/lucia
   lucia-enrollment-worker doctor
-  lucia-enrollment-worker check-config
   lucia-enrollment-worker status
-  lucia-enrollment-worker pending
-  lucia-enrollment-worker approve 1a2b-3c4d-5e6f --fingerprint 1a2b3c4d5e6f...
-  lucia-enrollment-worker approve 1a2b-3c4d-5e6f --fingerprint 1a2b3c4d5e6f... \\
-    --replaces n1
-  lucia-enrollment-worker remove n1 n2
-  lucia-enrollment-worker dismiss n1
-  lucia-enrollment-worker label --set role=db n1
-  lucia-enrollment-worker release-lapse n1
-  lucia-enrollment-worker rename n1 web-1
-  lucia-enrollment-worker owner pending
-  lucia-enrollment-worker owner approve 1a2b-3c4d-5e6f \\
-    --fingerprint 1a2b3c4d5e6f...
-  lucia-enrollment-worker owner remove alice
   lucia-enrollment-worker owner approve 1a2b-3c4d-5e6f \\
     --fingerprint 1a2b3c4d5e6f... --for alice
+  lucia-enrollment-worker owner remove alice
+  lucia-enrollment-worker approve 1a2b-3c4d-5e6f --fingerprint 1a2b3c4d5e6f...
+  lucia-enrollment-worker label --set role=db n1
+  lucia-enrollment-worker remove n1 n2
   lucia-enrollment-worker roster policy set ssh-key=two-owners
-  lucia-enrollment-worker join-token revoke web
-  lucia-enrollment-worker controller approve ctl-a \\
-    --fingerprint 1a2b3c4d5e6f...
-  lucia-enrollment-worker audit anchors
-  lucia-enrollment-worker sign-directory --csr - --out - \\
-    <directory.csr >directory.pem
 
 Exit codes:
   0   success
@@ -72,7 +56,32 @@ Permissions:
 setup, doctor, backup, restore and ca need root. Run the others as root or as
 the worker's user: they switch to the owner of state-dir.";
 
-/// Certificate authority for a Lucia fleet: signs only what the controller's journal and its own ledger agree on.
+/// The commands that `--help` lists, by heading.
+const HEADINGS: [(&str, &[&str]); 6] = [
+    ("Common commands", &["setup", "status", "doctor", "owner", "backup"]),
+    ("Nodes", &["pending", "approve", "label", "rename", "remove", "dismiss", "release-lapse", "join-token"]),
+    ("Rules and recovery", &["roster", "audit", "restore", "ca", "retire-key", "browser-ca"]),
+    ("The service", &["run", "once", "check-config", "init", "controller"]),
+    ("LDAP directory", &["prepare-directory", "sign-directory"]),
+    ("Provisioning", &["provisioning", "orchestrator-ca", "orchestrator-cert"]),
+];
+
+/// Returns the command definition. clap cannot group commands, so the help's template lists them.
+fn command() -> clap::Command {
+    let command = Cli::command();
+    let row = |name: &&str| Some(format!("  {name:<19}{}\n", command.find_subcommand(name)?.get_about()?));
+    let styled = command.get_styles().get_header();
+    let section = |(heading, names): (&str, &[&str])| {
+        format!("{styled}{heading}:{styled:#}\n{}\n", names.iter().filter_map(row).collect::<String>())
+    };
+    let sections = HEADINGS.map(section).concat();
+    let template = format!(
+        "{{about}}\n\n{{usage-heading}} {{usage}}\n\n{sections}{styled}Options:{styled:#}\n{{options}}{{after-help}}"
+    );
+    command.help_template(template)
+}
+
+/// Set up and look after a site, and decide who its owners and nodes are.
 #[derive(Debug, Parser)]
 #[command(name = "lucia-enrollment-worker", version, after_help = EXAMPLES)]
 struct Cli {
@@ -85,14 +94,18 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Set up a site on this host: settings, CA, both services and backups. Safe to repeat.
+    /// Set up a site on this host. Safe to repeat.
+    ///
+    /// This creates the settings and the CA, and starts the services and backups.
     Setup(setup::SetupArgs),
     /// Check the whole site, and show how to fix each problem. Changes nothing.
     Doctor(doctor::DoctorArgs),
     /// Choose where backups go, or make one.
     #[command(subcommand)]
     Backup(backup::BackupVerb),
-    /// Restore the site from a backup, on a host with the same DNS name. Never overwrites, and is safe to repeat.
+    /// Restore the site from a backup.
+    ///
+    /// Do this on a host with the same name or address. It never overwrites, and is safe to repeat.
     Restore(restore::RestoreArgs),
     /// Renew the issuing CA, or revoke it after a theft.
     #[command(subcommand)]
@@ -115,10 +128,12 @@ enum Command {
         #[arg(long, value_name = "DIR")]
         into: Option<PathBuf>,
     },
-    /// Manage owners and viewers. This is the only place where they can be changed.
+    /// Approve, list or remove owners and viewers.
+    ///
+    /// This is the only place where they can be changed.
     #[command(subcommand)]
     Owner(owner::OwnerVerb),
-    /// Show or change the roster: the signed list of owners and rules that nodes receive.
+    /// Show or change the roster: the signed list of owners and rules.
     #[command(subcommand)]
     Roster(roster::RosterVerb),
     /// List the join tokens, or revoke one.
@@ -151,7 +166,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         let exit = Exit::usage("every user can read arguments. Put the token in a file, and give the file's name");
         return exit::print_failure("lucia-enrollment-worker", &exit);
     }
-    let cli = match Cli::try_parse_from(args) {
+    let cli = match command().try_get_matches_from(args).and_then(|matches| Cli::from_arg_matches(&matches)) {
         Ok(cli) => cli,
         Err(error) => return exit::print_clap_error(&error),
     };
@@ -191,6 +206,17 @@ fn dispatch(command: Command, settings_path: &Path) -> VerbResult {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn help_lists_each_command_under_one_heading() {
+        let command = command();
+        let mut visible: Vec<_> =
+            command.get_subcommands().filter(|verb| !verb.is_hide_set()).map(clap::Command::get_name).collect();
+        let mut grouped = HEADINGS.map(|(_, names)| names).concat();
+        visible.sort_unstable();
+        grouped.sort_unstable();
+        assert_eq!(visible, grouped);
+    }
 
     /// Checks the verbatim text at the end of the program's and every verb's help.
     #[test]

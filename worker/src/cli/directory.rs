@@ -44,8 +44,10 @@ TLSCertificateFile; nodes verify it against the root.";
 
 #[derive(Debug, Subcommand)]
 pub(super) enum DirectoryVerb {
-    /// Sign the directory server's certificate. Requires a P-256 key and names listed in `[directory] names`. The
-    /// certificate is valid for `certificate-days` and is recorded in the ledger.
+    /// Sign the directory server's certificate.
+    ///
+    /// Requires a P-256 key and names listed in `[directory] names`. The certificate is valid for `certificate-days`
+    /// and is recorded in the ledger.
     #[command(after_help = CSR_HELP)]
     SignDirectory {
         /// The certificate request (PEM), or - for standard input.
@@ -56,9 +58,10 @@ pub(super) enum DirectoryVerb {
         #[arg(long, value_name = "FILE")]
         out: PathBuf,
     },
-    /// Add the two access rules and the entry that node readers need to the directory. Safe to repeat. Backs up the old rules
-    /// beside the ledger. Reads the cn=config password from directory-config.password in state-dir, unless --ldapi is
-    /// given.
+    /// Add the two access rules and the entry that node readers need to the directory.
+    ///
+    /// Safe to repeat. Backs up the old rules beside the ledger. Reads the cn=config password from directory-
+    /// config.password in state-dir, unless --ldapi is given.
     PrepareDirectory {
         /// The DN to bind as when changing cn=config.
         #[arg(long, value_name = "DN", default_value = CONFIG_DN)]

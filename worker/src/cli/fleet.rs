@@ -21,7 +21,9 @@ use crate::state_dir::StateDir;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum FleetVerb {
-    /// Create a new fleet: root and issuing CA, worker key, first bundle, empty ledger. Never overwrites.
+    /// Create only the keys of a new site, as setup does. Never overwrites.
+    ///
+    /// These are the root and issuing CA and the worker's key, with the first bundle and an empty ledger.
     Init {
         /// The names that nodes use for the controller. Written to a new settings file, or checked against the existing
         /// one.
@@ -30,15 +32,17 @@ pub(super) enum FleetVerb {
         #[command(flatten)]
         given: ExternalCaFiles,
     },
-    /// Replace the worker's signing key after it was stolen. Stop the worker first. From their next heartbeat, nodes
-    /// reject everything signed with the old key.
+    /// Replace the worker's signing key after it was stolen.
+    ///
+    /// Stop the worker first. From their next heartbeat, nodes reject everything signed with the old key.
     RetireKey {
         /// The root key (unencrypted PKCS #8). It signs the next bundle and is not stored.
         #[arg(long, value_name = "FILE")]
         root_key: PathBuf,
     },
-    /// Print the certificate that browsers import, which is valid only for the controller's names. `setup` saves it as
-    /// /etc/lucia/browser-ca.pem.
+    /// Print the certificate that browsers import.
+    ///
+    /// It is valid only for the controller's names. `setup` saves it as /etc/lucia/browser-ca.pem.
     BrowserCa {
         /// Sign it with the root key, for a system that imports only self-signed certificates.
         #[arg(long, value_name = "FILE")]

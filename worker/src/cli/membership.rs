@@ -17,7 +17,9 @@ use crate::ledger::{AuthorizedBy, Entry, NodeRecord, Records};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum MembershipVerb {
-    /// Remove nodes, and bar their keys permanently. Each machine then ends the fleet's SSH keys, logins and jobs.
+    /// Remove nodes, and bar their keys permanently.
+    ///
+    /// Each machine then ends the fleet's SSH keys, logins and jobs.
     Remove {
         #[command(flatten)]
         choice: NodeChoice,
@@ -39,7 +41,9 @@ pub(super) enum MembershipVerb {
         #[command(flatten)]
         choice: NodeChoice,
     },
-    /// Rename a node. It keeps its key, and takes the name once that is its hostname.
+    /// Rename a node.
+    ///
+    /// It keeps its key, and takes the name once that is its hostname.
     Rename {
         /// The node's name, id or code.
         old: String,

@@ -37,7 +37,7 @@ pub(super) enum NodeVerb {
         #[arg(long, value_name = "NAME")]
         replaces: Option<String>,
     },
-    /// Let a node renew its certificate after it was offline for longer than max-lapse.
+    /// Let a node renew its certificate after more than max-lapse offline.
     ReleaseLapse {
         /// The node's name or id.
         #[arg(required_unless_present = "all")]

@@ -19,13 +19,17 @@ use crate::state_dir::StateDir;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum OrchestratorVerb {
-    /// Create the CA for orchestrators, valid for two years. Run it again to replace that CA and end its certificates.
+    /// Create the CA for orchestrators, valid for two years.
+    ///
+    /// Run it again to replace that CA and end its certificates.
     OrchestratorCa {
         /// The root key (unencrypted PKCS #8), which signs the next bundle [default: the one on this host]
         #[arg(long, value_name = "FILE")]
         root_key: Option<PathBuf>,
     },
-    /// Print a client certificate and its key, valid for 12 hours, for the API of lucia-node-contact.
+    /// Print an orchestrator's certificate and key, valid for 12 hours.
+    ///
+    /// They are for the API of lucia-node-contact.
     #[command(after_help = "Example:\n  (umask 077; lucia-enrollment-worker orchestrator-cert deployer >deployer.pem)")]
     OrchestratorCert {
         /// Who it is for. Machines log this name.
