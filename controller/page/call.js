@@ -33,7 +33,7 @@ export async function call(method, path, body, headers = {}) {
   }
   const value = await answer.json().catch(() => ({}));
   if (answer.ok) return value;
-  if (answer.status === 403 && value.error?.code === 'actor_required' && main.dataset.signed === 'yes') {
+  if (answer.status === 403 && value.error?.code === 'actor_required' && main.dataset.signed === 'yes' && location.pathname !== '/sign-in') {
     signInAgain();
   }
   throw new Refused(value.error ?? { code: String(answer.status), message: `The request failed (HTTP ${answer.status}). Try again.` }, answer.status);

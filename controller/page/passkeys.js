@@ -1,7 +1,7 @@
 // Signing in, and Account: passkeys, sessions and tokens.
 import { QUIET, call, look } from './call.js';
 import { refresh } from './refresh.js';
-import { by, main, showNotice } from './notice.js';
+import { by, main, showError, showNotice } from './notice.js';
 import { asserted, base64, codeOf, sha256, utf8 } from './text.js';
 
 // The page that an alert links to. Another site can write the fragment, so it can name no other page.
@@ -13,6 +13,19 @@ async function followLinkIfSignedIn() {
   const answer = await fetch(linked, { headers: QUIET, credentials: 'same-origin' }).catch(() => null);
   if (answer && !answer.redirected && [200, 404].includes(answer.status)) location.replace(linked);
 }
+
+// The link of `luciactl page`. Its secret leaves the address bar and the history before it is sent.
+async function signInWithLink() {
+  const secret = /^#link=(.*)$/.exec(location.hash)?.[1];
+  if (secret === undefined) return;
+  history.replaceState(null, '', location.pathname);
+  await call('POST', '/api/host/link-sessions', { secret }).catch((error) => {
+    throw error.code === 'invalid_body' ? new Error('This link is incomplete. Copy all of it. For a new one, run: luciactl page') : error;
+  });
+  location.replace('/');
+}
+// Pasting a link into the sign-in page loads no new document.
+addEventListener('hashchange', () => signInWithLink().catch(showError));
 
 async function signIn(button) {
   const offered = await call('GET', '/api/host/challenge');
@@ -114,7 +127,7 @@ async function remove(path, done) {
 }
 
 export const ACTS = {
-  start: followLinkIfSignedIn,
+  start: () => Promise.all([signInWithLink(), followLinkIfSignedIn()]),
   'sign-in': signIn,
   'end-session': async ({ dataset }) => {
     if (!dataset.current) return remove(`sessions/${dataset.code}`, 'Session ended.');

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_daemon::log::LogFormat;
-use lucia_people::api::sign_in::default_page_origin;
 use lucia_people::api::thresholds::Thresholds;
 use lucia_proto::base::limits::{MACHINES_DEFAULT, MACHINES_MAX, TASKS_DEFAULT, TASKS_MAX};
 use lucia_proto::base::network::Network;
@@ -29,7 +28,7 @@ pub struct Config {
     pub listen: SocketAddr,
     /// The names by which nodes may reach this controller. The first is its own.
     pub names: EndpointNames,
-    /// The page's origin as browsers see it. If `None`, [`Config::page_origin`] derives it from name and port.
+    /// An origin of the page besides the controller's own names and port.
     pub page: Option<PageOrigin>,
     /// The certificate and key for the name in `page`, if the page has its own.
     pub page_tls: Option<PageTlsFiles>,
@@ -359,20 +358,6 @@ impl Config {
             metrics: parse_metrics_address(&raw.metrics.listen)?,
             log: raw.log,
         })
-    }
-
-    /// Returns the configured origin of the page, or else its [default](default_page_origin).
-    #[must_use]
-    pub fn page_origin(&self) -> Option<PageOrigin> {
-        self.page.clone().or_else(|| default_page_origin(&self.names, self.listen.port()))
-    }
-
-    /// Where `luciactl` reaches the controller: at the page's origin, unless the page has a name of its own.
-    pub(crate) fn login_address(&self) -> Option<PageOrigin> {
-        self.page
-            .clone()
-            .filter(|page| is_among_names(page, &self.names))
-            .or_else(|| default_page_origin(&self.names, self.listen.port()))
     }
 }
 

@@ -92,6 +92,11 @@ impl Workstation {
 
     /// A command on a terminal, where every prompt is answered with the passphrase or `yes`.
     fn run_on_terminal(&self, words: &str) -> TerminalRun {
+        self.watch_on_terminal(words, |_| ())
+    }
+
+    /// Like `run_on_terminal`, and calls `watch` whenever the screen has changed.
+    fn watch_on_terminal(&self, words: &str, mut watch: impl FnMut(&str)) -> TerminalRun {
         let mut script = self.command("script");
         script.args(["-qec", &self.command_line(words), "/dev/null"]).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut child = script.spawn().unwrap();
@@ -99,6 +104,7 @@ impl Workstation {
         let (mut screen, mut prompts, mut buffer) = (String::new(), 0, [0; 4096]);
         while let count @ 1.. = output.read(&mut buffer).unwrap() {
             screen.push_str(&String::from_utf8_lossy(&buffer[..count]));
+            watch(&screen);
             if screen.ends_with("owner.key: ") {
                 prompts += 1;
                 input.write_all(format!("{PASSPHRASE}\r").as_bytes()).unwrap();
@@ -165,7 +171,14 @@ async fn session_covers_reads_not_changes_and_ends_at_logout() {
     desk.assert_prompts(&format!("nodes --passphrase-file {}", desk.site.file("passphrase")), 0, false);
     assert_eq!((desk.sessions(), desk.session_file()), (0, None));
 
+    // None of these has a terminal to ask on.
+    let access = |desk: &Workstation| {
+        let report = desk.json("account").unwrap();
+        format!("{} {} {}", report["role"], report["key"]["state"], report["session"]["scope"]).replace('"', "")
+    };
+    assert_eq!(access(&desk), "unknown locked null");
     desk.assert_prompts("nodes", 1, true);
+    assert_eq!(access(&desk), "owner locked fleet");
     let file = desk.session_file().unwrap();
     let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
     assert_eq!((mode(&file), mode(file.parent().unwrap())), (0o600, 0o700));
@@ -182,6 +195,7 @@ async fn session_covers_reads_not_changes_and_ends_at_logout() {
 
     desk.with_key("account session start --with-logs").unwrap();
     assert_eq!(desk.sessions(), 1, "the former one has ended");
+    assert_eq!(access(&desk), "owner locked with-logs");
     assert_eq!(["orders script list", "machines close"].map(|words| desk.needs_key(words)), [false, true]);
 
     // A file or directory that others can reach is not used.
@@ -229,6 +243,7 @@ async fn session_covers_reads_not_changes_and_ends_at_logout() {
     drop(running);
     let running = desk.site.up().await.unwrap();
     desk.wait_for_roster();
+    assert_eq!(access(&desk), "unknown locked null", "a restart ends the session");
     desk.assert_prompts("nodes", 1, true);
     desk.assert_prompts("nodes", 0, false);
     drop(running);
@@ -278,6 +293,22 @@ async fn one_passphrase_lasts_until_the_key_is_locked() {
         desk.assert_prompts("lock", 0, false);
         assert!(desk.needs_key("orders script list"));
     }
+    desk.assert_prompts("orders script list", 1, false);
+    let access = desk.json("account").unwrap();
+    assert_eq!((access["role"].as_str(), access["key"]["state"].as_str()), (Some("owner"), Some("unlocked")));
+
+    // The key locks while a removal is followed, which waits 10 s for a report that a simulated node never sends.
+    let mut locked_at = None;
+    let followed = desk.watch_on_terminal(&format!("nodes remove {name}"), |screen| {
+        if screen.contains("Signed order") && locked_at.is_none() {
+            std::thread::park_timeout(Duration::from_secs(2));
+            desk.json("lock").unwrap();
+            locked_at = Some(tokio::time::Instant::now());
+        }
+    });
+    assert!(followed.prompts == 0 && !followed.screen.contains("cannot follow"), "{}", followed.screen);
+    assert!(locked_at.unwrap().elapsed() > Duration::from_secs(2), "{}", followed.screen);
+
     desk.assert_prompts("orders script list", 1, false);
     desk.assert_prompts("account logout", 0, false);
     assert!(desk.needs_key("orders script list"));

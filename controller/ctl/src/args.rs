@@ -9,18 +9,21 @@ use crate::context::ContextArgs;
 
 const AFTER_HELP: &str = "\
 Examples:
-  luciactl login https://controller.example.org:8443 --name alice
-  luciactl machines approve
   luciactl nodes
+  luciactl page
   luciactl why web-1
   luciactl exec web-1 -c uptime
   luciactl updates
   luciactl logs web-1 nginx --follow
   luciactl orders
   luciactl sign
+  luciactl login https://site.example.org:8443 --name alice
 
-On the controller's host, luciactl uses the local socket and must run as root
-or as the controller's user. On any other computer, run luciactl login first.
+A node is a server that you manage, and the site is the host that nodes report
+to. An owner changes a node by signing an order.
+
+To become an owner, run luciactl login. Without that, luciactl works only on the
+site's host, as root, and cannot sign orders.
 
 Choose several nodes by name (web-1,web-2), or with --node, --label or --all.
 Where the help says so, the first 4 or more digits of an id or code are enough.
@@ -58,9 +61,15 @@ Exit codes:
 
 /// The commands that `--help` lists, by heading.
 const HEADINGS: [(&str, &[&str]); 4] = [
-    ("Daily work", &["nodes", "why", "alerts", "logs", "services", "exec", "restart", "updates", "agents", "stack"]),
+    (
+        "Daily work",
+        &[
+            "nodes", "page", "why", "alerts", "logs", "services", "exec", "reboot", "restart", "updates", "agents",
+            "stack",
+        ],
+    ),
     ("Orders", &["sign", "orders"]),
-    ("Fleet", &["machines", "join-token", "keys", "audit", "status"]),
+    ("Site", &["machines", "join-token", "keys", "audit", "status"]),
     ("Your account", &["login", "lock", "account"]),
 ];
 
@@ -118,7 +127,7 @@ fn tip_for_unknown_command(word: &str) -> Option<String> {
 
 const GLOBAL_HEADING: &str = "Global options";
 
-/// Command-line client for a Lucia controller: view the fleet and sign orders.
+/// See the nodes of your site, and sign orders for them as an owner.
 #[derive(Debug, Parser)]
 #[command(name = "luciactl", version, arg_required_else_help = true, after_help = AFTER_HELP)]
 pub(crate) struct Args {
@@ -197,12 +206,12 @@ mod tests {
     }
 
     #[test]
-    fn help_lists_at_most_twenty_commands_under_headings() {
+    fn help_lists_few_commands_under_headings() {
         let mut command = command();
         let visible = command.get_subcommands().filter(|verb| !verb.is_hide_set());
         let names: Vec<_> = visible.map(|verb| verb.get_name().to_owned()).collect();
         assert_eq!(names, HEADINGS.map(|(_, names)| names).concat());
-        assert!(names.len() <= 20);
+        assert!(names.len() <= 22);
         let help = command.render_help().to_string();
         assert!(names.iter().all(|name| help.contains(&format!("\n  {name} "))), "{help}");
     }

@@ -1,6 +1,7 @@
 //! Calls to the controller: over its Unix socket as the operator, or over TLS as an owner who signs each request.
 
 mod auth;
+mod following;
 mod link;
 pub(crate) mod lists;
 
@@ -52,7 +53,7 @@ use self::link::ControllerLink;
 use self::lists::NodeRow;
 use crate::call_error::{CallError, malformed_response};
 use crate::files::{self, FileError, IsSecret};
-use crate::keys::session_file::ReadOnlyState;
+use crate::keys::session_file::{FollowingState, ReadOnlyState};
 use crate::keys::signer::OwnerSigner;
 use crate::problem::Problem as _;
 use crate::release::{HashedDraft, LocalFile, LocalRelease, ReleaseError};
@@ -94,6 +95,7 @@ pub(crate) struct OwnerIdentity {
     has_applied: bool,
     pub(crate) key: OwnerSigner,
     read_only: Mutex<ReadOnlyState>,
+    following: FollowingState,
     /// The key's file.
     file: PathBuf,
     link: ControllerLink,
@@ -137,6 +139,7 @@ impl OwnerIdentity {
             root,
             key,
             read_only,
+            following: FollowingState::default(),
             file,
             link: ControllerLink::new(tls),
             challenge: Mutex::new(None),

@@ -74,19 +74,6 @@ fn invalid_setting_is_named_in_the_error() {
 }
 
 #[test]
-fn page_origin_defaults_to_first_dns_name() {
-    for (text, want) in [
-        ("names = [\"a.test\"]", Some("https://a.test:8443")),
-        ("names = [\"192.0.2.1\", \"b.test\"]\nlisten = \"[::]:443\"", Some("https://b.test")),
-        ("names = [\"192.0.2.1\"]", None),
-        ("names = [\"a.test\"]\npage-origin = \"https://page.test\"", Some("https://page.test")),
-    ] {
-        let origin = Config::parse(text).unwrap().page_origin();
-        assert_eq!(origin.as_ref().map(PageOrigin::as_str), want, "{text}");
-    }
-}
-
-#[test]
 fn empty_group_and_worker_user_mean_none() {
     let config = Config::parse("names = [\"a\"]\ngroup = \"\"\nworker-user = \"\"").unwrap();
     assert_eq!((config.group, config.worker_user), (None, None));

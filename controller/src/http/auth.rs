@@ -9,7 +9,6 @@ use lucia_people::api::calls::{MemberAccess, PeopleCall, ReadOnlyRule, RequiredC
 use lucia_people::api::read_only::ReadScope;
 use lucia_people::api::sign_in::SESSION_COOKIE;
 use lucia_proto::base::code::Code;
-use lucia_proto::owners::owner::PageOrigin;
 use lucia_proto::owners::owner_proof::{Method as ProofMethod, OWNER_PROOF_HEADER};
 use lucia_proto::pki::key::Fingerprint;
 
@@ -45,7 +44,7 @@ pub(super) fn authenticate_member(
     let uses = !is_read || !head.headers.contains_key(super::pages::BACKGROUND);
     let session = state.shared.parts.people.authenticate_session(token, uses)?;
     if head.method != Method::GET {
-        check_origin(state.shared.origin.as_ref(), &head.headers)?;
+        state.shared.origins.check_origin(&head.headers)?;
         state.shared.parts.people.charge_change_rate_limit(&session.id, from)?;
     }
     if session.role < role {
@@ -123,18 +122,6 @@ fn approval_replaces_node(route: Route, body: &[u8]) -> bool {
     route == Route::People(PeopleCall::Approve) && form().is_ok_and(|form| form.replaces.is_some())
 }
 
-/// Checks that the browser reports the page itself as the origin of this call.
-///
-/// # Errors
-/// `actor_required` if it reports another origin, or none.
-pub(super) fn check_origin(page: Option<&PageOrigin>, headers: &HeaderMap) -> Result<(), Refusal> {
-    let mut origins = headers.get_all(header::ORIGIN).iter();
-    match (origins.next(), origins.next(), page) {
-        (Some(one), None, Some(page)) if one.as_bytes() == page.as_str().as_bytes() => Ok(()),
-        _ => Err(Refusal::actor_required("the call comes from another origin")),
-    }
-}
-
 /// Returns the session token, if there is exactly one well-formed session cookie.
 pub(super) fn session_token(headers: &HeaderMap) -> Option<&str> {
     let mut found = None;
@@ -173,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn session_cookie_and_origin_are_checked_strictly() {
+    fn session_cookie_is_checked_strictly() {
         let token_of = |lines: &[&str]| session_token(&headers(header::COOKIE, lines)).map(str::to_owned);
         let good = "A".repeat(43);
         let line = format!("{SESSION_COOKIE}={good}");
@@ -190,18 +177,6 @@ mod tests {
         }
         assert_eq!(token_of(&[&format!("{line}; {line}")]), None);
         assert_eq!(token_of(&[&format!("{line}!")]), None);
-        let page: PageOrigin = "https://controller.test:8443".parse().unwrap();
-        for (lines, ok) in [
-            (vec!["https://controller.test:8443"], true),
-            (vec!["https://controller.test"], false),
-            (vec!["https://evil.test"], false),
-            (vec!["null"], false),
-            (vec![], false),
-            (vec!["https://controller.test:8443", "https://controller.test:8443"], false),
-        ] {
-            assert_eq!(check_origin(Some(&page), &headers(header::ORIGIN, &lines)).is_ok(), ok, "{lines:?}");
-            assert!(check_origin(None, &headers(header::ORIGIN, &lines)).is_err());
-        }
         let begun = session_set_cookie_value(Some("x"));
         assert_eq!(begun, "__Host-lucia-session=x; Path=/; Secure; HttpOnly; SameSite=Strict");
         assert!(session_set_cookie_value(None).ends_with("; Max-Age=0"));

@@ -21,6 +21,7 @@ use lucia_proto::base::names::Hostname;
 use lucia_proto::orders::{Body, OrderKind};
 use lucia_proto::owners::owner::{PageOrigin, Role};
 use lucia_proto::owners::roster::VerifiedRoster;
+use lucia_proto::pki::controller_url::ControllerUrl;
 use lucia_proto::pki::key::Base64PublicKey;
 use lucia_proto::pki::key::VerificationCode;
 
@@ -45,8 +46,9 @@ pub(super) struct PageRequest {
     pub(super) target: RouteTarget,
     pub(super) session: Option<SessionUser>,
     pub(super) token: Option<String>,
-    pub(super) origin: PageOrigin,
-    pub(super) login_address: Option<PageOrigin>,
+    /// Absent under an address.
+    pub(super) passkey_origin: Option<PageOrigin>,
+    pub(super) login_address: ControllerUrl,
 }
 
 fn not_found() -> Refusal {
@@ -79,7 +81,7 @@ impl PageRequest {
         let here = roster
             .as_deref()
             .map(VerifiedRoster::roster)
-            .filter(|roster| roster.page_origin.as_ref() == Some(&self.origin));
+            .filter(|roster| roster.page_origin.is_some() && roster.page_origin == self.passkey_origin);
         let page_kinds = here.map(|roster| roster.page_kinds.to_vec()).unwrap_or_default();
         let drafts_to_sign = parts.orders.count_drafts_to_sign(&session.id);
         Some(DraftingContext {
@@ -88,6 +90,10 @@ impl PageRequest {
             page_kinds,
             drafts_to_sign,
         })
+    }
+
+    fn rp_id(&self) -> Option<&str> {
+        self.passkey_origin.as_ref().map(PageOrigin::rp_id)
     }
 
     fn may_read_scripts(&self) -> bool {
@@ -287,7 +293,7 @@ impl PageRequest {
             }
             Page::Alerts => render(&AlertsPage {
                 frame: frame("Alerts"),
-                view: &parts.alerts.view(),
+                view: &parts.alerts_view(),
                 nodes: &parts.list_nodes().nodes,
             }),
             Page::Stacks => {
@@ -307,7 +313,7 @@ impl PageRequest {
                     frame("Owners"),
                     roster,
                     &parts.people.applicants(),
-                    self.login_address.as_ref(),
+                    &self.login_address.to_string(),
                 ))
             }
             Page::Audit => {
@@ -330,7 +336,7 @@ impl PageRequest {
                     names,
                 })
             }
-            Page::SignIn => render(&SignInPage::new(frame("Sign in"), self.origin.rp_id())),
+            Page::SignIn => render(&SignInPage::new(frame("Sign in"), self.rp_id())),
             Page::Account | Page::Passkeys => {
                 let passkeys =
                     self.session_requester().map(|by| parts.people.list_passkeys(&by).passkeys).unwrap_or_default();
@@ -342,8 +348,7 @@ impl PageRequest {
                 let title = if self.session.is_some() { "Account" } else { "Add a passkey" };
                 let passkey_request: Option<VerificationCode> = self.parse_query_param("asked")?;
                 let passkey_request = passkey_request.map(|code| parts.people.passkey_status(&code));
-                let document =
-                    AccountPage::new(frame(title), self.origin.rp_id(), &passkeys, &sessions, passkey_request);
+                let document = AccountPage::new(frame(title), self.rp_id(), &passkeys, &sessions, passkey_request);
                 render(
                     &document
                         .with_pending_passkeys(parts.people.waiting_passkeys())

@@ -21,6 +21,7 @@ mod observe;
 #[cfg(test)]
 mod openapi;
 mod operator;
+mod origins;
 mod page;
 mod pages;
 mod refusals;

@@ -11,6 +11,7 @@ use super::answer::accepts_gzip;
 use super::answer::{HttpAnswer, into_response};
 use super::auth;
 use super::documents::PageRequest;
+use super::origins::passkey_origin;
 use super::pages::{BACKGROUND, Page};
 use super::route::RouteTarget;
 use super::state::{AppState, run_blocking};
@@ -103,13 +104,13 @@ fn starts_at_segment_boundary(path_suffix: &str) -> bool {
     path_suffix.is_empty() || path_suffix.starts_with('/')
 }
 
-/// Returns the "not found" page for browsers, or `None` for programs and when the page is disabled.
+/// Returns the "not found" page for browsers, or `None` for programs.
 pub(super) fn not_found_page_for_browser(
     state: &AppState,
     error: &Refusal,
     head: &Parts,
 ) -> Option<Response<ResponseBody>> {
-    if error.code != Code::NotFound || state.shared.origin.is_none() || !wants_html(head) {
+    if error.code != Code::NotFound || !wants_html(head) {
         return None;
     }
     let controller = &state.shared.parts;
@@ -126,7 +127,7 @@ pub(super) fn not_found_page_for_browser(
 /// Answers a document or file.
 ///
 /// # Errors
-/// `not_found` if the page is disabled; a template that fails to render.
+/// A template that fails to render.
 pub(super) async fn serve_page(
     state: &AppState,
     page: Page,
@@ -136,15 +137,15 @@ pub(super) async fn serve_page(
     if let Page::File(asset) = page {
         return Ok(serve_asset(asset, headers));
     }
-    let origin = state.page_origin()?.clone();
+    let origin = state.shared.origins.of_request(headers);
     let token = auth::session_token(headers).map(str::to_owned);
     let uses = !headers.contains_key(BACKGROUND);
     let session = token.as_deref().and_then(|token| state.shared.parts.people.authenticate_session(token, uses).ok());
     if session.is_none() && !page.is_public() {
         return Ok(redirect_to_sign_in(page, target));
     }
-    let login_address = state.shared.login_address.clone();
-    let request = PageRequest { page, target: target.clone(), session, token, origin, login_address };
+    let (login_address, passkey_origin) = (state.shared.origins.login_address(&origin), passkey_origin(&origin));
+    let request = PageRequest { page, target: target.clone(), session, token, passkey_origin, login_address };
     let who = request.current_user();
     // No other document is compressed: its size could reveal a script or an output (THREATS.md).
     let compress = page == Page::Servers && accepts_gzip(headers);

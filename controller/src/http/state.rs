@@ -7,11 +7,11 @@ use hyper::body::Bytes;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::network::Network;
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::owners::owner::PageOrigin;
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 
 use super::hub::LiveUpdateHub;
+use super::origins::PageOrigins;
 use super::refusals::RefusalLog;
 use super::wire::budget::{BudgetAccount, MemoryBudget, Reservation};
 use super::wire::downloads::Downloads;
@@ -60,9 +60,7 @@ pub(super) struct Shared {
     /// Peers that must send a PROXY header.
     pub(super) load_balancers: Vec<Network>,
     pub(super) allowed: Vec<Network>,
-    /// The page's origin, or `None` if the page cannot be served.
-    pub(super) origin: Option<PageOrigin>,
-    pub(super) login_address: Option<PageOrigin>,
+    pub(super) origins: PageOrigins,
     pub(super) timeouts: Timeouts,
     pub(super) stop: watch::Receiver<bool>,
 }
@@ -100,8 +98,7 @@ impl AppState {
             proxies,
             load_balancers,
             allowed: config.allowed_networks.clone(),
-            origin: config.page_origin(),
-            login_address: config.login_address(),
+            origins: PageOrigins::new(config),
             timeouts,
             stop,
         };
@@ -110,12 +107,6 @@ impl AppState {
 
     pub(crate) fn with_member(self, member: Option<Arc<Member>>) -> Self {
         Self { member, ..self }
-    }
-
-    /// Returns the page's origin, which passkeys require.
-    pub(super) fn page_origin(&self) -> Result<&PageOrigin, Refusal> {
-        let message = "the page is disabled: set page-origin, or add a DNS name to names, in the controller's settings";
-        self.shared.origin.as_ref().ok_or_else(|| Refusal::new(Code::NotFound, message))
     }
 
     /// Returns a clone for work that outlives the body of its call.

@@ -2,7 +2,7 @@
 
 use askama::Template;
 use lucia_people::api::alerts::kinds::Severity;
-use lucia_people::api::alerts::{AlertsView, DeliveryState};
+use lucia_people::api::alerts::{ADD_RECEIVER, AlertsView, DeliveryState};
 use lucia_people::api::host_api::NodeLine;
 use lucia_people::api::records::{NodeRecord, RecordKind, RecordState, RecordsReport};
 use lucia_people::text::display::actor_display_name;

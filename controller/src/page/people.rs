@@ -5,7 +5,7 @@ use lucia_people::api::read_only::{ReadOnlyView, ReadScope};
 use lucia_people::api::sign_in::{PasskeyView, SessionView};
 use lucia_people::api::token::TokenView;
 use lucia_proto::base::text::escape;
-use lucia_proto::owners::owner::{KeyUse, Owner, OwnerKey, PageOrigin, Role, verification_code};
+use lucia_proto::owners::owner::{KeyUse, Owner, OwnerKey, Role, verification_code};
 use lucia_proto::owners::roster::Roster;
 use lucia_proto::pki::key::NodePublicKey;
 
@@ -37,7 +37,7 @@ impl<'a> OwnersPage<'a> {
         frame: PageContext,
         roster: Option<&Roster>,
         applicants: &'a [Applicant],
-        login_address: Option<&'a PageOrigin>,
+        address: &'a str,
     ) -> Self {
         let key = |key: &OwnerKey| {
             let code = NodePublicKey::from_pem(&key.public_key_pem).map(|key| verification_code(&key).to_string());
@@ -58,7 +58,6 @@ impl<'a> OwnersPage<'a> {
         };
         let owners = roster.iter().flat_map(|roster| roster.owners.iter()).map(row).collect();
         let page_kinds = roster.iter().flat_map(|roster| roster.page_kinds.iter()).map(|kind| kind.as_str()).collect();
-        let address = login_address.map_or("URL", PageOrigin::as_str);
         Self { frame, version: roster.map(|roster| roster.version), owners, applicants, page_kinds, address }
     }
 }
@@ -68,7 +67,8 @@ impl<'a> OwnersPage<'a> {
 #[template(path = "account.html")]
 pub(crate) struct AccountPage<'a> {
     frame: PageContext,
-    rp_id: &'a str,
+    /// Absent under an address, where passkeys cannot work.
+    rp_id: Option<&'a str>,
     passkeys: &'a [PasskeyView],
     /// Everyone's unconfirmed passkeys, for an owner to dismiss.
     waiting: Vec<WaitingPasskey>,
@@ -90,7 +90,7 @@ fn describe_last_use(token: &TokenView, frame: &PageContext) -> String {
 impl<'a> AccountPage<'a> {
     pub(crate) fn new(
         frame: PageContext,
-        rp_id: &'a str,
+        rp_id: Option<&'a str>,
         passkeys: &'a [PasskeyView],
         sessions: &'a [SessionView],
         passkey_request: Option<PasskeyStatus>,

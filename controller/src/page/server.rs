@@ -263,8 +263,11 @@ impl<'a> ServerPage<'a> {
                 report.message.as_ref().map(|text| format!(": {}", escape(text.as_str()))).unwrap_or_default();
             format!("{:?}{message}", report.state)
         });
-        let runtime =
-            view.runtime.as_ref().map(|runtime| runtime.state.label().to_owned() + &runtime.describe_details());
+        let runtime = view
+            .runtime
+            .as_ref()
+            .filter(|runtime| runtime.is_in_use())
+            .map(|runtime| runtime.state.label().to_owned() + &runtime.describe_details());
         let facts = [
             ("OS", view.os_version.as_ref().map(|text| escape(text.as_str()))),
             ("Kernel", self.machine.as_ref().and_then(|machine| machine.kernel.as_deref()).map(escape)),
@@ -280,8 +283,8 @@ impl<'a> ServerPage<'a> {
                 self.agent.and_then(|agent| Some(agent.last_update.as_ref()?.summary(self.frame.now))),
             ),
             ("Key", view.key_storage.map(|storage| format!("Reported as {storage}"))),
-            ("Directory", directory.or_else(|| self.node.last_seen_at.map(|_| "Not used".to_owned()))),
-            ("Docker", runtime.or_else(|| self.node.last_seen_at.map(|_| "Not reported".to_owned()))),
+            ("Directory", directory),
+            ("Docker", runtime),
             ("Orders", Some(self.why.orders.to_string())),
         ];
         let gpus = view.gpus.iter().map(|gpu| ("GPU", describe_gpu(gpu)));

@@ -34,12 +34,13 @@ impl<'a> AddServerPage<'a> {
 #[template(path = "sign-in.html")]
 pub(crate) struct SignInPage {
     frame: PageContext,
-    rp_id: String,
+    /// Absent under an address, where passkeys cannot work.
+    rp_id: Option<String>,
 }
 
 impl SignInPage {
-    pub(crate) fn new(frame: PageContext, rp_id: &str) -> Self {
-        Self { frame, rp_id: rp_id.to_owned() }
+    pub(crate) fn new(frame: PageContext, rp_id: Option<&str>) -> Self {
+        Self { frame, rp_id: rp_id.map(str::to_owned) }
     }
 }
 

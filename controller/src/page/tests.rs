@@ -306,15 +306,15 @@ fn documents() -> Vec<(&'static str, String)> {
         ("orders", lists::orders(&lines)),
         ("order", render_order(DraftState::Drafted, &roster())),
         ("keys", text(render(&KeysPage::new(frame("/keys"), &[node_states(true)])))),
-        ("owners", text(render(&OwnersPage::new(frame("/owners"), Some(&roster()), &[applicant()], None)))),
+        ("owners", text(render(&OwnersPage::new(frame("/owners"), Some(&roster()), &[applicant()], "URL")))),
         ("audit", lists::audit(&[lists::plain_act()])),
         ("add-server", text(render(&AddServerPage::new(frame("/add-server"), &onboarding(vec![]), &[node_line()])))),
         ("join-tokens", join_tokens::render_page(frame("/join-tokens"), Some(&join_tokens::tokens()))),
-        ("sign-in", text(render(&SignInPage::new(PageContext::new("Sign in", "", None, time(NOW)), "c.test")))),
+        ("sign-in", text(render(&SignInPage::new(PageContext::new("Sign in", "", None, time(NOW)), Some("c.test"))))),
         (
             "account",
             text(render(
-                &AccountPage::new(frame("/account"), "c.test", &[passkey()], &[session()], None)
+                &AccountPage::new(frame("/account"), Some("c.test"), &[passkey()], &[session()], None)
                     .with_cli_sessions_and_tokens(&[read_only()], &[wording::token()]),
             )),
         ),
@@ -433,10 +433,10 @@ fn empty_lists_show_guidance() {
         render(&ServersPage::new(frame("/"), &closed, &[])),
         render(&KeysPage::new(frame("/keys"), &[])),
         Ok(lists::orders(&[])),
-        render(&OwnersPage::new(frame("/owners"), None, &[], None)),
+        render(&OwnersPage::new(frame("/owners"), None, &[], "https://192.0.2.1:8443")),
         Ok(lists::audit(&[])),
         render(&AddServerPage::new(frame("/add-server"), &closed, &[])),
-        render(&AccountPage::new(frame("/passkeys"), "c.test", &[], &[], None)),
+        render(&AccountPage::new(frame("/passkeys"), Some("c.test"), &[], &[], None)),
         render(&ServerPage::new(frame("/servers/{id}"), &bare)),
     ];
     for text in empty {
@@ -576,7 +576,7 @@ fn order_page_explains_where_to_sign() {
 
 #[test]
 fn owners_page_shows_applicants_and_the_approve_command() {
-    let text = render(&OwnersPage::new(frame("/owners"), None, &[applicant()], None)).unwrap();
+    let text = render(&OwnersPage::new(frame("/owners"), None, &[applicant()], "https://192.0.2.1:8443")).unwrap();
     assert!(text.contains(r#"worker owner approve 0123-4567-89ab <span class="whole">--fingerprint HEX"#));
     assert!(text.contains("carol"));
 }

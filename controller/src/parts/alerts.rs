@@ -179,7 +179,7 @@ impl Alerts {
     }
 
     /// Returns the connector's report and the mutes.
-    pub fn view(&self) -> AlertsView {
+    pub(super) fn view(&self) -> AlertsView {
         let now = self.clock.now();
         let mute = |(id, row): (&NodeId, &MuteRow)| {
             let (hostname, muted_by) = (self.hostname_of(id).ok()?, row.muted_by.clone());
@@ -193,6 +193,7 @@ impl Alerts {
             connector,
             seen_at: state.seen.map(|(at, _)| at),
             report: state.fresh_report(self.clock.since_boot()).cloned(),
+            unsent: None,
             mutes: mutes.into_iter().collect(),
         }
     }

@@ -1,5 +1,6 @@
 //! Views that combine several parts. No lock is held across parts.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use lucia_people::api::alerts::findings::{
@@ -7,12 +8,13 @@ use lucia_people::api::alerts::findings::{
     undetermined_kinds,
 };
 use lucia_people::api::alerts::kinds::AlertKind;
+use lucia_people::api::alerts::{AlertNode, AlertsView, UnsentAlert};
 use lucia_people::api::connector::{FleetSnapshot, NODE_FINDINGS_MAX, NodeSnapshot};
 use lucia_people::api::host_api::{Message, NodeLine, NodeView, NodesView, OnboardingView, PendingRemoval};
 use lucia_people::api::join_tokens::JoinTokensView;
 use lucia_people::api::thresholds::Thresholds;
 use lucia_people::diagnosis::disks::ignore_keys;
-use lucia_people::diagnosis::{Diagnosis, DiagnosisInput, describe_removed_node, refused_orders_by_node};
+use lucia_people::diagnosis::{Diagnosis, DiagnosisInput, Finding, describe_removed_node, refused_orders_by_node};
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::Hostname;
@@ -173,6 +175,25 @@ impl Parts {
             findings: site_findings.into_iter().collect(),
             nodes: nodes.into_iter().map(|(node, _)| node).collect(),
         }
+    }
+
+    /// Returns the connector's report or, without one, the findings that it would make alerts of. Blocks on the disk.
+    pub fn alerts_view(&self) -> AlertsView {
+        let view = self.alerts.view();
+        if view.report.is_some() {
+            return view;
+        }
+        let FleetReadings { site_findings, nodes } = self.fleet_readings();
+        let mut unsent: Vec<_> = site_findings.into_iter().map(|finding| UnsentAlert { finding, node: None }).collect();
+        for (NodeSnapshot { node_id, hostname, labels, state, last_seen_at, findings, .. }, _) in nodes {
+            let silence = last_seen_at.filter(|_| state == Liveness::Stale).map(|at| view.server_time.since(at));
+            let offline = silence.and_then(|silence| AlertFinding::from_finding(&Finding::Offline(silence)));
+            let node = AlertNode { node_id, hostname, labels, removed: false };
+            let findings = offline.into_iter().chain(findings.iter().cloned());
+            unsent.extend(findings.map(|finding| UnsentAlert { finding, node: Some(node.clone()) }));
+        }
+        unsent.sort_by_key(|alert| Reverse(alert.finding.severity));
+        AlertsView { unsent: Some(unsent.into_iter().collect()), ..view }
     }
 
     /// Returns the findings that become alerts, so that the connector and Prometheus agree. Blocks on the disk.

@@ -106,6 +106,25 @@ fn snapshot_has_refused_orders_and_missing_signatures() {
 }
 
 #[test]
+fn open_alerts_are_listed_without_a_connector() {
+    let (site, world) = site_with_owners();
+    let node = Machine::managed(&site, 7);
+    beat(&site, &world, &node, Vec::new());
+    site.advance_clock(Duration::from_secs(600));
+    let is_offline_listed = || {
+        let view: AlertsView = site.operator_call("GET", PeopleCall::Alerts.path(), "").read();
+        view.open_alerts().0.iter().any(|alert| alert.finding.name == AlertKind::Offline.name())
+    };
+    assert!(is_offline_listed());
+    add_passkey(&site, 71, &world.alice);
+    let page = call_in_session(&site, &cookie(&sign_in_with_passkey(&site, 71)), "GET", "/alerts", "").body;
+    assert!(page.contains(&format!("/servers/{}", node.id())) && page.contains("lucia-connector add ntfy"), "{page}");
+    // A connector's own list replaces it.
+    send_report(&site, &connect(&site, 1), &node);
+    assert!(!is_offline_listed());
+}
+
+#[test]
 fn mutes_expire_and_are_audited() {
     let (site, world) = site_with_owners();
     let (node, token) = (Machine::managed(&site, 7), connect(&site, 1));

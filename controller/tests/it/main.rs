@@ -19,6 +19,7 @@ mod edge;
 mod files;
 mod jobs;
 mod json;
+mod links;
 mod load_balancer;
 mod machine;
 mod node_metrics;

@@ -54,10 +54,10 @@ fn read_only_sessions_reach_only_their_scope() {
     const WITH_LOGS: &str = "JobResults JobResult Ask:exec-status Ask:logs Scripts Script StackArchive";
     let (site, world) = site_with_owners();
     let node = Machine::managed(&site, 7);
-    let sessions = [(90, ReadScope::Fleet), (91, ReadScope::WithLogs)];
+    let sessions = [(90, ReadScope::Fleet), (91, ReadScope::WithLogs), (92, ReadScope::Following)];
     let sessions = sessions.map(|(number, scope)| start_session(&site, &world.alice, number, scope));
     let before = site.journal();
-    let mut allowed = [Vec::new(), Vec::new()];
+    let mut allowed = [Vec::new(), Vec::new(), Vec::new()];
     // The other rows are open to anyone, and read no proof.
     for row in PeopleCall::ALL.iter().filter(|row| row.member_access().is_some()) {
         let path = row.path().replace("{id}", node.id().as_str()).replace("{code}", "1a2b-3c4d-5e6f");
@@ -76,7 +76,11 @@ fn read_only_sessions_reach_only_their_scope() {
             }
         }
     }
-    for (mut allowed, want) in allowed.into_iter().zip([ALWAYS.to_owned(), format!("{ALWAYS} {WITH_LOGS}")]) {
+    for (mut allowed, want) in allowed.into_iter().zip([
+        ALWAYS.to_owned(),
+        format!("{ALWAYS} {WITH_LOGS}"),
+        format!("{ALWAYS} {WITH_LOGS} WorkerTime"),
+    ]) {
         let mut want: Vec<&str> = want.split_whitespace().collect();
         want.sort_unstable();
         allowed.sort();
@@ -161,6 +165,21 @@ fn session_ends_on_expiry_or_roster_change() {
     assert!(can_read(&site, &session));
     site.advance_clock(Duration::from_secs(60));
     assert!(!can_read(&site, &session));
+}
+
+#[test]
+fn following_session_lasts_while_used_and_evicts_no_other() {
+    let (site, world) = site_with_owners();
+    let stored = start_session(&site, &world.alice, 80, ReadScope::Fleet);
+    let following: Vec<_> =
+        (81..90).map(|number| start_session(&site, &world.alice, number, ReadScope::Following)).collect();
+    assert!(can_read(&site, &stored));
+    // Longer than any other session lives.
+    for _ in 0..60 {
+        site.advance_clock(Duration::from_secs(14 * 60));
+        assert!(can_read(&site, &following[0]));
+    }
+    assert!(!can_read(&site, &following[1]));
 }
 
 #[test]

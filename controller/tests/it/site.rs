@@ -402,8 +402,13 @@ impl ServerCertVerifier for RecordingVerifier {
 pub(crate) fn settings(dir: &Path, more: &str) -> String {
     // The tests are one source, and call as fast as they can.
     let often = if more.contains("connections") { "" } else { "connections = { per-source = 2048 }\n" };
+    let listen = if more.contains("names =") {
+        String::new()
+    } else {
+        format!("listen = \"127.0.0.1:0\"\nnames = [\"{NAME}\"]\n")
+    };
     format!(
-        "listen = \"127.0.0.1:0\"\nnames = [\"{NAME}\"]\nstate-dir = \"{0}/state\"\nroot-file = \"{0}/root.pem\"\n\
+        "{listen}state-dir = \"{0}/state\"\nroot-file = \"{0}/root.pem\"\n\
          socket = \"{0}/socket\"\ngroup = \"\"\nworker-user = \"\"\n{often}{more}",
         dir.display()
     )

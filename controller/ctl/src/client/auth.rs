@@ -19,9 +19,17 @@ use crate::keys::signer::key_problem_to_call_error;
 use crate::output::print_note;
 use crate::problem::Failure;
 
+/// Returns the scope that a stored session needs for this call; `None` if none may make it.
+fn stored_scope_for(call: &Call) -> Option<ReadScope> {
+    call.row.required_read_scope(call.body.as_bytes()).filter(|scope| *scope != ReadScope::Following)
+}
+
 impl OwnerIdentity {
     pub(super) async fn send_authorized(&self, call: &Call) -> Result<HttpReply, CallError> {
-        let Some(needed) = call.row.required_read_scope(call.body.as_bytes()) else {
+        if call.row.required_read_scope(call.body.as_bytes()).is_some() && self.follows_with_a_key_that_can_lock() {
+            return self.send_while_following(call).await;
+        }
+        let Some(needed) = stored_scope_for(call) else {
             return self.send_with_owner_key(call).await;
         };
         // The loop terminates: a refused session is dropped, and a run starts at most one.
@@ -56,15 +64,15 @@ impl OwnerIdentity {
         state.key.is_some()
     }
 
-    async fn send_with_owner_key(&self, call: &Call) -> Result<HttpReply, CallError> {
+    pub(super) async fn send_with_owner_key(&self, call: &Call) -> Result<HttpReply, CallError> {
         // Unlock before fetching the challenge, which would expire during the prompt.
-        let is_sign_in = matches!(call.row, PeopleCall::StartReadOnly | PeopleCall::OpenWindow)
-            || call.row.required_read_scope(call.body.as_bytes()).is_some();
+        let is_sign_in = matches!(call.row, PeopleCall::StartReadOnly | PeopleCall::MakeLink | PeopleCall::OpenWindow)
+            || stored_scope_for(call).is_some();
         self.key.unlock(if is_sign_in { KeyPurpose::SignIn } else { KeyPurpose::Change })?;
         self.send_signed(call, self.id(), &self.key).await
     }
 
-    async fn send_with_session(&self, call: &Call, session: &SessionKey) -> Result<HttpReply, CallError> {
+    pub(super) async fn send_with_session(&self, call: &Call, session: &SessionKey) -> Result<HttpReply, CallError> {
         // The controller knows whose session it is; this machine may not have seen the roster yet.
         self.send_signed(call, &OwnerId::from_first_key(&session.key.public().fingerprint()), session).await
     }
@@ -97,7 +105,7 @@ impl OwnerIdentity {
         Ok(state.key.clone())
     }
 
-    async fn register_session(&self, scope: ReadScope) -> Result<(SessionKey, ReadOnlyView), CallError> {
+    pub(super) async fn register_session(&self, scope: ReadScope) -> Result<(SessionKey, ReadOnlyView), CallError> {
         let key = random::key().map_err(|error| key_problem_to_call_error(&OwnerKeyError::from(error)))?;
         let form = ReadOnlyForm { public_key_pem: key.public().to_pem(), scope };
         let view = self

@@ -5,8 +5,8 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use lucia_people::api::alerts::kinds::Severity;
 use lucia_people::api::alerts::{
-    Alert, AlertsView, ConnectForm, ConnectorReport, Delivery, DeliveryState, MUTE_MAX, Mute, MuteForm, MuteView,
-    ReceiverName, ReceiverStatus, TestForm, TestRequest,
+    ADD_RECEIVER, AlertRow, AlertsView, ConnectForm, ConnectorReport, Delivery, DeliveryState, MUTE_MAX, Mute,
+    MuteForm, MuteView, ReceiverName, ReceiverStatus, TestForm, TestRequest,
 };
 use lucia_people::api::calls::PeopleCall;
 use lucia_people::api::records::{NodeRecord, RecordState};
@@ -49,7 +49,8 @@ Examples:
   luciactl alerts test phone
   luciactl alerts mute web-1 --for 2h
 
-Alerts are sent by lucia-connector, and its settings name the receivers.")]
+To have alerts sent to you, run on the site's host:
+  sudo lucia-connector add ntfy https://ntfy.example.org/TOPIC")]
 pub(crate) struct AlertsArgs {
     #[command(subcommand)]
     verb: Option<AlertsVerb>,
@@ -104,8 +105,8 @@ fn parse_mute(text: &str) -> Result<u32, &'static str> {
 pub(super) async fn run_alerts(session: &Session, args: AlertsArgs) -> Result<(), Failure> {
     let (client, out) = (&session.client, session.out);
     match args.verb {
-        None => show_report(session, format_overview).await,
-        Some(AlertsVerb::Records) => show_report(session, format_records).await,
+        None => show_overview(session).await,
+        Some(AlertsVerb::Records) => show_records(session).await,
         Some(AlertsVerb::Test { name }) => test_receiver(session, name).await,
         Some(AlertsVerb::Mute { nodes, seconds }) => mute(session, &nodes, seconds).await,
         Some(AlertsVerb::Unmute(nodes)) => mute(session, &nodes, 0).await,
@@ -120,13 +121,25 @@ pub(super) async fn run_alerts(session: &Session, args: AlertsArgs) -> Result<()
     }
 }
 
-async fn show_report(
-    session: &Session,
-    format: fn(&AlertsView, &ConnectorReport, Screen) -> String,
-) -> Result<(), Failure> {
+async fn show_overview(session: &Session) -> Result<(), Failure> {
+    let (view, screen): (AlertsView, _) = (session.client.call(PeopleCall::Alerts, &"").await?, session.out.screen);
+    let rest = match &view.report {
+        Some(report) => format!("\n{}", format_report(&view, report, screen)),
+        None if view.connector.is_none() => format!("\n{}\n", view.describe_missing_report()),
+        None => String::new(),
+    };
+    session.out.print(&view, || format_open_alerts(&view, screen) + &rest)?;
+    // A connector that has gone silent is a failure. A site that has none is not.
+    if view.connector.is_some() {
+        require_report(&view)?;
+    }
+    Ok(())
+}
+
+async fn show_records(session: &Session) -> Result<(), Failure> {
     let view: AlertsView = session.client.call(PeopleCall::Alerts, &"").await?;
     let report = require_report(&view)?;
-    session.out.print(&view, || format(&view, report, session.out.screen))
+    session.out.print(&view, || format_records(report, session.out.screen))
 }
 
 fn require_report(view: &AlertsView) -> Result<&ConnectorReport, AlertsError> {
@@ -168,23 +181,39 @@ async fn mute(session: &Session, nodes: &NodeChoice, seconds: u32) -> Result<(),
     session.out.print(&views, || views.iter().map(line).collect())
 }
 
-fn format_overview(view: &AlertsView, report: &ConnectorReport, screen: Screen) -> String {
-    let now = view.server_time;
-    let alert_row = |alert: &Alert| {
+fn format_open_alerts(view: &AlertsView, screen: Screen) -> String {
+    let (now, (alerts, count)) = (view.server_time, view.open_alerts());
+    let alert_row = |alert: &AlertRow<'_>| {
         let tone = match alert.finding.severity {
             Severity::Critical => Tone::Bad,
             Severity::Warning => Tone::Attention,
             Severity::Info => Tone::Plain,
         };
         vec![
-            plain_cell_or(alert.node.as_ref().map(|node| &node.hostname), "-"),
+            plain_cell_or(alert.node.map(|node| &node.hostname), "-"),
             plain_cell(&alert.finding.name),
             (alert.finding.severity.to_string(), tone),
             plain_cell(view.describe_alert_state(alert)),
-            plain_cell(format_duration(alert.ended_at.unwrap_or(now).since(alert.since))),
+            plain_cell_or(alert.since.map(|since| format_duration(alert.ended_at.unwrap_or(now).since(since))), "-"),
             plain_cell(&alert.finding.summary),
         ]
     };
+    let heading = ["NODE", "ALERT", "SEVERITY", "STATUS", "DURATION", "PROBLEM"];
+    let mut text = render_table_or_message(&heading, alerts.iter().map(alert_row), "No alert is open.", screen);
+    if count > alerts.len() {
+        text += &format!("These are the {} most severe of {count}.\n", alerts.len());
+    }
+    // `why` explains a node's alerts; these have no other place.
+    for alert in alerts.iter().filter(|alert| alert.node.is_none() && alert.ended_at.is_none()) {
+        text += &paragraph(alert.finding.name.as_str(), alert.finding.text.as_str(), screen);
+    }
+    text
+}
+
+/// The receivers, mutes, deliveries and records.
+fn format_report(view: &AlertsView, report: &ConnectorReport, screen: Screen) -> String {
+    let now = view.server_time;
+    let no_receiver = format!("Alerts are not sent anywhere. To get them, run on the connector's host: {ADD_RECEIVER}");
     let receiver_row = |receiver: &ReceiverStatus| {
         let tone = if receiver.problem.is_some() { Tone::Bad } else { Tone::Plain };
         vec![plain_cell(&receiver.name), plain_cell(&receiver.kind), (receiver.describe(now), tone)]
@@ -205,27 +234,15 @@ fn format_overview(view: &AlertsView, report: &ConnectorReport, screen: Screen) 
     };
     let table = |heading: &[&str], rows: Vec<PrintedRow>, empty| render_table_or_message(heading, rows, empty, screen);
 
-    let mut alerts = table(
-        &["NODE", "ALERT", "SEVERITY", "STATUS", "DURATION", "PROBLEM"],
-        report.alerts.first.iter().map(alert_row).collect(),
-        "No alert is open.",
-    );
-    if usize::try_from(report.alerts.count).is_ok_and(|count| count > report.alerts.first.len()) {
-        alerts += &format!("These are the {} most severe of {}.\n", report.alerts.first.len(), report.alerts.count);
-    }
-    // `why` explains a node's alerts; these have no other place.
-    for alert in report.alerts.first.iter().filter(|alert| alert.node.is_none() && alert.ended_at.is_none()) {
-        alerts += &paragraph(alert.finding.name.as_str(), alert.finding.text.as_str(), screen);
-    }
     let mut receivers = table(
         &["RECEIVER", "TYPE", "STATUS"],
         report.receivers.iter().map(receiver_row).collect(),
-        "No receiver is configured, so alerts are not sent. Add one to /etc/lucia/connector.toml.",
+        no_receiver.as_str(),
     );
     for receiver in report.receivers.iter() {
         receivers.extend(receiver.problem.iter().map(|why| paragraph(receiver.name.as_str(), why.as_str(), screen)));
     }
-    let mut parts = vec![alerts, receivers];
+    let mut parts = vec![receivers];
     if !view.mutes.is_empty() {
         parts.push(table(&["MUTED", "EXPIRES IN", "BY"], view.mutes.iter().map(mute_row).collect(), ""));
     }
@@ -239,7 +256,7 @@ fn format_overview(view: &AlertsView, report: &ConnectorReport, screen: Screen) 
     parts.join("\n")
 }
 
-fn format_records(_: &AlertsView, report: &ConnectorReport, screen: Screen) -> String {
+fn format_records(report: &ConnectorReport, screen: Screen) -> String {
     let row = |record: &NodeRecord| {
         let tone = match record.state {
             RecordState::Current => Tone::Good,

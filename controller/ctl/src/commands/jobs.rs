@@ -1,4 +1,4 @@
-//! `exec`, `restart`, `stop` and `result`: jobs that nodes run on an owner's order.
+//! `exec`, `reboot`, `restart`, `stop` and `result`: jobs that nodes run on an owner's order.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -191,15 +191,34 @@ async fn submit_script(session: &Session, args: &ExecArgs) -> Result<Draft, Fail
     Ok(draft)
 }
 
-/// Reboot nodes, or restart a service on them, and wait until that is done.
+/// Reboot nodes, and wait until they are back.
 ///
-/// All chosen nodes restart at the same time, unless you choose waves. The exit codes are those of exec.
+/// All chosen nodes reboot at the same time, unless you choose waves. The exit codes are those of exec.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  luciactl restart web-1
-  luciactl restart --label role=web --service nginx
-  luciactl restart --label role=web --first 1 --then 1")]
+  luciactl reboot web-1
+  luciactl reboot web-1,web-2 --anyway
+  luciactl reboot --label role=web --first 1 --then 1")]
+#[command(mut_group("NodeChoice", |nodes| nodes.required(true)), mut_arg("all", |all| all.conflicts_with_all(["nodes", "node"])))]
+#[command(mut_arg("nodes", single_list))]
+pub(crate) struct RebootArgs {
+    #[command(flatten)]
+    options: JobOptions,
+    /// Reboot even while apt or another job is running, or a program blocks shutdowns.
+    #[arg(long)]
+    anyway: bool,
+}
+
+/// Restart a service on nodes, and wait until that is done.
+///
+/// Without --service it reboots them, as luciactl reboot does. All chosen nodes restart at the same time, unless you
+/// choose waves. The exit codes are those of exec.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  luciactl restart web-1 --service nginx
+  luciactl restart --label role=web --service nginx --first 1 --then 1")]
 #[command(mut_group("NodeChoice", |nodes| nodes.required(true)), mut_arg("all", |all| all.conflicts_with_all(["nodes", "node"])))]
 // A further word is more likely a service without --service than another node to reboot.
 #[command(mut_arg("nodes", single_list))]
@@ -224,14 +243,25 @@ fn parse_service(text: &str) -> Result<ServiceName, String> {
     }
 }
 
+pub(super) async fn reboot_nodes(session: &Session, args: RebootArgs) -> Result<(), Failure> {
+    submit_and_watch(session, "rebooting", &args.options, &Body::Restart(Restart { anyway: args.anyway })).await
+}
+
 pub(super) async fn restart_service(session: &Session, args: RestartArgs) -> Result<(), Failure> {
-    let body = match args.service {
-        Some(service) => Body::RestartService(RestartService { service }),
-        None => Body::Restart(Restart { anyway: args.anyway }),
-    };
-    let me = session.require_owner("restarting")?;
-    let draft = submit_job(session, me, &args.options, &body, "").await.map_err(Failure::mark_not_run)?;
-    watch_job(session, &draft, args.options.no_wait).await
+    let RestartArgs { options, service, anyway } = args;
+    let Some(service) = service else { return reboot_nodes(session, RebootArgs { options, anyway }).await };
+    submit_and_watch(session, "restarting", &options, &Body::RestartService(RestartService { service })).await
+}
+
+async fn submit_and_watch(
+    session: &Session,
+    action: &'static str,
+    options: &JobOptions,
+    body: &Body,
+) -> Result<(), Failure> {
+    let me = session.require_owner(action)?;
+    let draft = submit_job(session, me, options, body, "").await.map_err(Failure::mark_not_run)?;
+    watch_job(session, &draft, options.no_wait).await
 }
 
 /// Chooses the nodes, shows the job and signs it. Returns its first order. `warning` goes above the question.
@@ -479,7 +509,16 @@ mod tests {
                 assert_eq!(parse(&format!("{command}{choice}")).is_some(), is_valid, "{command}{choice}");
             }
         }
-        for line in ["restart", "restart a --all", "updates check", "updates install", "keys add bob file a --all"] {
+        for line in [
+            "reboot",
+            "reboot a b",
+            "reboot a --service x",
+            "restart",
+            "restart a --all",
+            "updates check",
+            "updates install",
+            "keys add bob file a --all",
+        ] {
             assert!(parse(line).is_none(), "{line}");
         }
         for line in ["restart a nginx", "restart --node a nginx", "restart nginx --label a=b", "updates instal --all"] {

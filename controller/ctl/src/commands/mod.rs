@@ -1,5 +1,6 @@
 //! All commands, one file per noun, each with its arguments, call, output and errors.
 
+mod access;
 mod acts;
 mod admissions;
 mod agents;
@@ -27,6 +28,7 @@ mod nodes;
 mod onboarding;
 mod orders;
 mod owners;
+mod page;
 mod passkeys;
 mod reapply;
 mod removal;
@@ -67,11 +69,13 @@ macro_rules! verbs {
 verbs! {
     Commands:
     Nodes(NodesCommand) = at run_nodes;
+    Page(page::PageArgs) = session page::open_page;
     Why(why::Why) = session why::diagnose_node;
     Alerts(alerts::AlertsArgs) = session alerts::run_alerts;
     Logs(logs::LogsArgs) = at logs::show_logs;
     Services(services::ServicesArgs) = at services::list_services;
     Exec(jobs::ExecArgs) = at jobs::exec_script;
+    Reboot(jobs::RebootArgs) = session jobs::reboot_nodes;
     Restart(jobs::RestartArgs) = session jobs::restart_service;
     Updates(updates::UpdatesArgs) = session updates::run_updates;
     Agents(agents::Agents) = session agents::run_agents;
@@ -85,7 +89,7 @@ verbs! {
     Status(status::Status) = session status::show_status;
     Login(login::Login) = at login::login;
     Lock(lock::Lock) = at lock::lock_all_keys;
-    #[command(subcommand)] Account(AccountVerbs) = at run_account;
+    Account(AccountCommand) = at run_account;
     #[command(hide = true)] Inventory(inventory::InventoryArgs) = session inventory::print_inventory;
     #[command(hide = true)] Completions(completions::Completions) = at completions::print_completions;
     #[command(hide = true)] Man(manual::Man) = at manual::run_man;
@@ -206,9 +210,18 @@ async fn run_machines(invocation: &Invocation, command: MachinesCommand) -> Resu
     }
 }
 
+/// Show what you can do now, or manage your sessions and passkeys.
+///
+/// Without a command, it prints one line: whether your key is unlocked or you have a read-only session, and for how
+/// long. That never asks for your passphrase.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  luciactl account\n  luciactl account whoami\n  luciactl account passkey list")]
+pub(crate) struct AccountCommand {
+    #[command(subcommand)]
+    verb: Option<AccountVerbs>,
+}
+
 verbs! {
-    /// Manage your contexts, sessions, passkeys and API tokens.
-    #[command(after_help = "Examples:\n  luciactl account whoami\n  luciactl account passkey list")]
     AccountVerbs:
     Whoami(contexts::Whoami) = session contexts::show_whoami;
     Owners(owners::Owners) = session owners::list_owners;
@@ -220,6 +233,9 @@ verbs! {
     Logout(sessions::Logout) = at sessions::logout;
 }
 
-async fn run_account(invocation: &Invocation, verb: AccountVerbs) -> Result<(), Failure> {
-    verb.run(invocation).await
+async fn run_account(invocation: &Invocation, command: AccountCommand) -> Result<(), Failure> {
+    match command.verb {
+        None => access::show_access(invocation).await,
+        Some(verb) => verb.run(invocation).await,
+    }
 }

@@ -286,8 +286,6 @@ fn format_summary(view: &NodeView, labels: Option<&Labels>, screen: Screen) -> S
         };
         let why = report.message.as_ref().map(|why| format!(": {}", escape(why.as_str()))).unwrap_or_default();
         push_field(&mut out, "directory", &format!("{}{why}", colorize(text, tone, screen)));
-    } else if node.last_seen_at.is_some() {
-        push_field(&mut out, "directory", "not used");
     }
     push_optional_field(
         &mut out,
@@ -300,7 +298,7 @@ fn format_summary(view: &NodeView, labels: Option<&Labels>, screen: Screen) -> S
     for (interface, words) in view.usage.iter().flat_map(usage_text::describe_interfaces) {
         push_field(&mut out, "network", &format!("{interface}: {words}"));
     }
-    if let Some(runtime) = &view.runtime {
+    if let Some(runtime) = view.runtime.as_ref().filter(|runtime| runtime.is_in_use()) {
         let label = runtime.state.label().to_lowercase();
         let state = match runtime.state {
             RuntimeStatus::NotInstalled => label,
@@ -309,8 +307,6 @@ fn format_summary(view: &NodeView, labels: Option<&Labels>, screen: Screen) -> S
             RuntimeStatus::Failed => colorize(&label, Tone::Bad, screen),
         };
         push_field(&mut out, "docker", &(state + &runtime.describe_details()));
-    } else if node.last_seen_at.is_some() {
-        push_field(&mut out, "docker", "not reported");
     }
     for gpu in &view.gpus {
         push_field(&mut out, "gpu", &format!("{}, {}", describe_gpu(gpu), gpu.uuid));

@@ -142,7 +142,7 @@ fn session_table(view: &SessionsView, screen: Screen) -> String {
             plain_cell(session.address),
             plain_cell(format!("{} ago", format_duration(now.since(session.used_at)))),
             plain_cell(format!("in {}", format_duration(session.expires_at.since(now)))),
-            plain_cell(format!("page, {}", session.passkey)),
+            plain_cell(format!("page, {}", session.passkey.as_ref().map_or("link", VerificationCode::as_str))),
         ]
     };
     let read_only = |session: &ReadOnlyView| {
@@ -155,6 +155,7 @@ fn session_table(view: &SessionsView, screen: Screen) -> String {
             plain_cell(match session.scope {
                 ReadScope::Fleet => "read-only",
                 ReadScope::WithLogs => "read-only, logs",
+                ReadScope::Following => "following an order",
             }),
         ]
     };

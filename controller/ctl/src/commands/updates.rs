@@ -207,7 +207,7 @@ fn format_packages(view: &NodeView, screen: Screen) -> String {
         out.extend(describe_unlisted_count(updates.count, updates.packages.len()).map(|more| more + "\n"));
         out += &format!("\nTo install them: luciactl updates install {name}\n");
     }
-    out.extend(updates.restart_required.then(|| format!("To reboot: luciactl restart {name}\n")));
+    out.extend(updates.restart_required.then(|| format!("To reboot: luciactl reboot {name}\n")));
     out
 }
 

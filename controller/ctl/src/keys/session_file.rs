@@ -178,3 +178,10 @@ impl ReadOnlyState {
         Self { file, key, may_start, is_required: false }
     }
 }
+
+/// The session in which one run follows the orders that it has signed. It is never written to a file.
+#[derive(Default)]
+pub(crate) struct FollowingState {
+    pub(crate) has_signed: std::sync::atomic::AtomicBool,
+    pub(crate) session: tokio::sync::Mutex<Option<std::sync::Arc<SessionKey>>>,
+}

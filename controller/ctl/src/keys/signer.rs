@@ -74,8 +74,13 @@ impl OwnerSigner {
         &self.public
     }
 
+    /// Returns whether this run has opened the key itself, so that it cannot lock.
+    pub(crate) fn is_open(&self) -> bool {
+        self.backend.get().is_some()
+    }
+
     pub(crate) fn is_unlocked(&self) -> bool {
-        self.backend.get().is_some() || ask_unlocked_key(&self.file, &self.source, UnlockedKey::public).is_some()
+        self.is_open() || ask_unlocked_key(&self.file, &self.source, UnlockedKey::public).is_some()
     }
 
     pub(crate) fn is_in_ssh_agent(&self) -> bool {

@@ -32,13 +32,15 @@ const MESSAGE_MAX: usize = 64 * 1024;
 /// How often the process checks its time and its socket, and how long it waits for a request.
 const TICK: Duration = Duration::from_secs(1);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
+/// Shorter than any text that is signed.
+const TIME_LEFT: &[u8] = b"?";
 /// Lists the open files of the process that reads it.
 const OPEN_FILES: &str = if cfg!(target_os = "macos") { "/dev/fd" } else { "/proc/self/fd" };
 
 /// A client of the background process that holds one unlocked key.
 ///
 /// A request is the SHA-256 of that file, so that a replaced key is not mistaken for it, and then the text to sign. The
-/// reply is the signature, or the public key if there is no text.
+/// reply is the signature, the public key if there is no text, or the seconds left for [`TIME_LEFT`].
 pub(crate) struct UnlockedKey {
     socket: PathBuf,
 }
@@ -86,6 +88,11 @@ impl UnlockedKey {
     /// Returns the public key, unless the key is locked.
     pub(crate) fn public(&self, file_text: &str) -> Option<NodePublicKey> {
         NodePublicKey::from_pem(&self.request(file_text, &[]).ok()?).ok()
+    }
+
+    /// Returns for how long the key stays unlocked, unless it is locked.
+    pub(crate) fn time_left(&self, file_text: &str) -> Option<Duration> {
+        self.request(file_text, TIME_LEFT).ok()?.parse().ok().map(Duration::from_secs)
     }
 
     /// Returns the signature of `text`, unless the key is locked.
@@ -202,6 +209,7 @@ impl SigningService {
         let reply = match request.strip_prefix(self.file_sha256.as_bytes()).filter(|_| self.is_unlocked()) {
             None => return Ok(()),
             Some([]) => self.key.public().to_pem(),
+            Some(TIME_LEFT) => self.deadline.saturating_sub(SystemClock.since_boot()).as_secs().to_string(),
             Some(text) => self.key.sign(text).to_text(),
         };
         stream.write_all(reply.as_bytes()).await

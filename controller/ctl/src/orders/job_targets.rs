@@ -36,7 +36,7 @@ problems! {
 pub(crate) struct JobOptions {
     #[command(flatten)]
     pub(crate) nodes: NodeChoice,
-    /// How long an offline or busy node may still start the job, from 1m to 24h [default: 24h; for a restart 1h, and more with waves].
+    /// How long an offline or busy node may still start the job, from 1m to 24h [default: 24h; for a reboot or restart 1h, and more with waves].
     #[arg(long, value_name = "DURATION", value_parser = parse_lifetime)]
     valid_for: Option<Duration>,
     /// Sign without asking. A saved script must have been saved or confirmed on this computer before.

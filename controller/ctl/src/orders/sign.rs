@@ -126,6 +126,7 @@ pub(crate) async fn sign_and_submit_signature(
         let ending = error.to_signing_outcome(format!("{code}{}", release_option(draft.head().kind)));
         return Err(Failure::from(error).with_outcome(ending));
     }
+    me.begin_following();
     Ok(signature)
 }
 

@@ -133,6 +133,7 @@ fn yes_signs_nothing_that_a_lying_controller_chose() {
     let unknown = [
         ("join-token revoke", "web"),
         ("exec", "web-1 -c id"),
+        ("reboot", "web-1"),
         ("restart", "web-1"),
         ("updates install", "web-1"),
         ("agents update", &format!("{} web-1", release.dir())),
@@ -223,8 +224,14 @@ fn order_that_was_not_given_exits_with_64_or_more() {
     let world = world();
     let site = Workstation::alice(&world, 1);
     let code = code_of(&world.draft(OrderKind::Exec, |_| ()));
-    let commands =
-        ["exec n7 -c id", "restart n7", "updates install n7", &format!("orders stop {code}"), &format!("sign {code}")];
+    let commands = [
+        "exec n7 -c id",
+        "reboot n7",
+        "restart n7",
+        "updates install n7",
+        &format!("orders stop {code}"),
+        &format!("sign {code}"),
+    ];
     let commands = commands.map(|line| line.split(' ').chain(["--yes"]).collect::<Vec<_>>());
     for command in &commands {
         for (status, body) in [(200, "{}".to_owned()), (500, refusal("persistence_failed"))] {

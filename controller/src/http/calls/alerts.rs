@@ -18,7 +18,7 @@ use crate::page::gzip;
 use crate::refusal::Refusal;
 
 pub(super) async fn view(state: &AppState) -> Result<AlertsView, Refusal> {
-    run_blocking(state, |parts| Ok(parts.alerts.view())).await
+    run_blocking(state, |parts| Ok(parts.alerts_view())).await
 }
 
 pub(super) async fn request_test(state: &AppState, request: &CheckedCall<'_>) -> Result<TestRequest, Refusal> {

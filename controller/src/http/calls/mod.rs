@@ -174,6 +174,8 @@ async fn dispatch_people_call(
         PeopleCall::Sign => json_ok::<on::Sign>(orders::add_signature(state, request).await),
         PeopleCall::DropDraft => json_ok::<on::DropDraft>(orders::drop_draft(state, request).await),
         PeopleCall::SignIn => sign_in::sign_in(state, request).await,
+        PeopleCall::MakeLink => json_ok::<on::MakeLink>(sign_in::make_link(state, request).await),
+        PeopleCall::SignInWithLink => sign_in::sign_in_with_link(state, request).await,
         PeopleCall::StartReadOnly => {
             json_ok::<on::StartReadOnly>(sign_in::start_read_only_session(state, request).await)
         }

@@ -71,7 +71,7 @@ pub(super) fn may_read_scripts(state: &AppState, request: &CheckedCall<'_>) -> b
     match request.caller {
         Caller::Person(Requester::Operator(_)) => true,
         Caller::Person(Requester::Owner { id, .. })
-        | Caller::ReadOnly(Requester::Owner { id, .. }, ReadScope::WithLogs) => {
+        | Caller::ReadOnly(Requester::Owner { id, .. }, ReadScope::WithLogs | ReadScope::Following) => {
             state.shared.parts.people.owner_role(id) == Some(Role::Owner)
         }
         Caller::ReadOnly(Requester::Operator(_), _)

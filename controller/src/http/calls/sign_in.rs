@@ -3,12 +3,16 @@
 use http::header::{self, HeaderValue};
 use lucia_people::api::calls::on;
 use lucia_people::api::read_only::ReadOnlyView;
-use lucia_people::api::sign_in::{PasskeyReceipt, PasskeyView, PasskeysView, SessionsView};
+use lucia_people::api::sign_in::{PasskeyReceipt, PasskeyView, PasskeysView, SessionsView, SignInLink};
+use lucia_proto::base::code::Code;
+use lucia_proto::owners::owner::PageOrigin;
 
 use super::request::{CheckedCall, json_ok};
 use crate::http::answer::HttpAnswer;
 use crate::http::auth;
+use crate::http::origins::passkey_origin;
 use crate::http::state::{AppState, run_blocking};
+use crate::parts::NewSession;
 use crate::refusal::Refusal;
 
 fn with_session_cookie(answer: HttpAnswer, token: Option<&str>) -> HttpAnswer {
@@ -19,15 +23,39 @@ fn with_session_cookie(answer: HttpAnswer, token: Option<&str>) -> HttpAnswer {
     }
 }
 
-pub(super) async fn sign_in(state: &AppState, request: &CheckedCall<'_>) -> Result<HttpAnswer, Refusal> {
-    let (origin, form, from) =
-        (state.page_origin()?.clone(), request.json_body::<on::SignIn>()?, request.source_address()?);
-    auth::check_origin(Some(&origin), request.headers)?;
-    let begun = run_blocking(state, move |parts| parts.people.sign_in(&form, &origin, from)).await?;
+/// Checks that the call comes from the page, and returns its origin if passkeys work there.
+fn require_passkey_origin(state: &AppState, request: &CheckedCall<'_>) -> Result<PageOrigin, Refusal> {
+    state.shared.origins.check_origin(request.headers)?;
+    let message = "Passkeys cannot work under an IP address. To sign in, run: luciactl page";
+    passkey_origin(&state.shared.origins.of_request(request.headers))
+        .ok_or_else(|| Refusal::new(Code::ActorRequired, message))
+}
+
+fn answer_sign_in(state: &AppState, request: &CheckedCall<'_>, begun: NewSession) -> Result<HttpAnswer, Refusal> {
     if let Some(replaced) = auth::session_token(request.headers) {
         state.shared.parts.people.end_replaced_session(replaced);
     }
     Ok(with_session_cookie(json_ok::<on::SignIn>(Ok(begun.answer))?, Some(&begun.token)))
+}
+
+pub(super) async fn sign_in(state: &AppState, request: &CheckedCall<'_>) -> Result<HttpAnswer, Refusal> {
+    let (form, from) = (request.json_body::<on::SignIn>()?, request.source_address()?);
+    let origin = require_passkey_origin(state, request)?;
+    let begun = run_blocking(state, move |parts| parts.people.sign_in(&form, &origin, from)).await?;
+    answer_sign_in(state, request, begun)
+}
+
+pub(super) async fn make_link(state: &AppState, request: &CheckedCall<'_>) -> Result<SignInLink, Refusal> {
+    let (by, key, origin) =
+        (request.requester()?.clone(), request.owner_key()?, state.shared.origins.configured.clone());
+    run_blocking(state, move |parts| parts.people.make_link(&by, key, origin)).await
+}
+
+pub(super) async fn sign_in_with_link(state: &AppState, request: &CheckedCall<'_>) -> Result<HttpAnswer, Refusal> {
+    let (form, from) = (request.json_body::<on::SignInWithLink>()?, request.source_address()?);
+    state.shared.origins.check_origin(request.headers)?;
+    let begun = run_blocking(state, move |parts| parts.people.sign_in_with_link(&form.secret, from)).await?;
+    answer_sign_in(state, request, begun)
 }
 
 pub(super) async fn start_read_only_session(
@@ -59,7 +87,7 @@ pub(super) async fn request_passkey_approval(
     request: &CheckedCall<'_>,
 ) -> Result<PasskeyReceipt, Refusal> {
     let (form, from) = (request.json_body::<on::AskPasskey>()?, request.source_address()?);
-    auth::check_origin(Some(state.page_origin()?), request.headers)?;
+    require_passkey_origin(state, request)?;
     run_blocking(state, move |parts| parts.people.submit_passkey_for_approval(form, from)).await
 }
 

@@ -1,6 +1,7 @@
 //! The bounds of lists and plain strings, which their Rust types do not express. The numbers come from the code.
 
 use lucia_people::api::host_api::{ERASE, EVENTS_PER_ANSWER_MAX};
+use lucia_people::api::read_only::FOLLOWING_PER_OWNER_MAX;
 use lucia_proto::base::limits::{
     ADDRESSES_PER_INTERFACE_MAX, ASSERTION_SIGNATURE_MAX, AUDIT_PER_ANSWER_MAX, CLIENT_DATA_MAX, CPUS_MAX,
     DISK_BYTES_MAX, DISKS_MAX, DRAFTS_MAX, DRAFTS_PER_ANSWER_MAX, GPUS_MAX, INSTANCES_MAX, INTERFACES_MAX,
@@ -60,7 +61,9 @@ pub(super) fn member_bound(type_name: &str, key: &str) -> Option<Value> {
         ("Assertion", "signature") => base64(ASSERTION_SIGNATURE_MAX),
         ("PasskeyForm", "publicKey") => base64(SPKI_DER_MAX),
         ("PasskeysView", "passkeys") => items(OWNERS_MAX * PASSKEYS_PER_OWNER_MAX),
-        ("SessionsView", "sessions" | "readOnly") => items(OWNERS_MAX * SESSIONS_PER_OWNER_MAX),
+        ("SessionsView", "sessions") => items(OWNERS_MAX * SESSIONS_PER_OWNER_MAX),
+        ("SessionsView", "readOnly") => items(OWNERS_MAX * (SESSIONS_PER_OWNER_MAX + FOLLOWING_PER_OWNER_MAX)),
+        ("SignInLink", "pageOrigin") => json!({"maxLength": 267, "pattern": "^https://[a-z0-9.-]+(:[0-9]{1,5})?$"}),
         ("TokensView", "tokens") => items(OWNERS_MAX * TOKENS_PER_OWNER_MAX),
         ("ProgressView", "nodes") => items(ORDER_NODES_MAX),
         ("UpdatesView" | "RolloutForm", "nodes") => items(MACHINES_MAX),

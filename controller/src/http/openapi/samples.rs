@@ -21,7 +21,7 @@ use lucia_people::api::owner_api::{
 use lucia_people::api::read_only::{ReadOnlyForm, ReadOnlyView};
 use lucia_people::api::scripts::{ScriptForm, ScriptView, ScriptsView};
 use lucia_people::api::sign_in::{
-    PasskeyForm, PasskeyReceipt, PasskeyView, PasskeysView, SessionsView, SignIn, SignedIn,
+    LinkForm, PasskeyForm, PasskeyReceipt, PasskeyView, PasskeysView, SessionsView, SignIn, SignInLink, SignedIn,
 };
 use lucia_people::api::stacks::{ArchiveChunk, StacksView};
 use lucia_people::api::states::StatesView;
@@ -333,6 +333,11 @@ fn people() -> Vec<Sample> {
             }]}),
         ),
         Sample::new::<DraftView>("DraftView", order),
+        Sample::new::<SignInLink>(
+            "SignInLink",
+            json!({"secret": format!("t1.{}", "A".repeat(43)), "expiresAt": AT, "pageOrigin": "https://page.test"}),
+        ),
+        Sample::new::<LinkForm>("LinkForm", json!({"secret": format!("t1.{}", "A".repeat(43))})),
         Sample::new::<SignedIn>("SignedIn", json!({"name": "alice", "role": "owner", "expiresAt": AT})),
         Sample::new::<PasskeyReceipt>("PasskeyAsked", json!({"code": CODE, "expiresAt": AT})),
         Sample::new::<PasskeyView>("PasskeyView", passkey.clone()),
@@ -544,7 +549,10 @@ fn alerts() -> Vec<Sample> {
     vec![
         Sample::new::<AlertsView>(
             "AlertsView",
-            json!({"serverTime": AT, "connector": HASH, "seenAt": AT, "report": report, "mutes": [mute]}),
+            json!({
+                "serverTime": AT, "connector": HASH, "seenAt": AT, "report": report, "mutes": [mute],
+                "unsent": {"count": 1, "first": [{"finding": finding, "node": alerts["first"][0]["node"]}]},
+            }),
         ),
         Sample::new::<FleetSnapshot>(
             "FleetSnapshot",

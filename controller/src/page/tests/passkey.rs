@@ -75,7 +75,8 @@ pub(super) fn waiting_passkey() -> WaitingPasskey {
 fn owner_can_see_and_dismiss_waiting_passkeys() {
     let waiting = waiting_passkey();
     let text = |frame: PageContext| {
-        render(&AccountPage::new(frame, "c.test", &[], &[], None).with_pending_passkeys(vec![waiting.clone()])).unwrap()
+        render(&AccountPage::new(frame, Some("c.test"), &[], &[], None).with_pending_passkeys(vec![waiting.clone()]))
+            .unwrap()
     };
     let act = format!("data-act=\"dismiss-passkey\" data-code=\"{}\"", waiting.code);
     let shown = text(frame("/passkeys"));
@@ -89,7 +90,7 @@ fn owner_can_see_and_dismiss_waiting_passkeys() {
 
 #[test]
 fn only_owners_get_the_order_passkey_form() {
-    let text = |frame: PageContext| render(&AccountPage::new(frame, "c.test", &[], &[], None)).unwrap();
+    let text = |frame: PageContext| render(&AccountPage::new(frame, Some("c.test"), &[], &[], None)).unwrap();
     let mut open = frame("/passkeys");
     open.drafting.as_mut().unwrap().page_kinds = vec![OrderKind::SshKey];
     let (closed, open) = (text(frame("/passkeys")), text(open));

@@ -181,7 +181,7 @@ fn keys() {
 
 #[test]
 fn owners() {
-    let none = rendered("no roster", OwnersPage::new(frame("/owners"), None, &[], None));
+    let none = rendered("no roster", OwnersPage::new(frame("/owners"), None, &[], "https://192.0.2.1:8443"));
     expect_file!["snapshots/owners.txt"].assert_eq(&join_states(&[full_document("owners"), none]));
 }
 
@@ -210,13 +210,15 @@ fn join_tokens() {
 fn account() {
     let mut open = frame("/passkeys");
     open.drafting.as_mut().unwrap().page_kinds = vec![OrderKind::SshKey];
-    let of =
-        |name, frame, passkey_request| rendered(name, AccountPage::new(frame, "c.test", &[], &[], passkey_request));
-    let waiting = AccountPage::new(frame("/passkeys"), "c.test", &[], &[], None)
+    let of = |name, frame, passkey_request| {
+        rendered(name, AccountPage::new(frame, Some("c.test"), &[], &[], passkey_request))
+    };
+    let waiting = AccountPage::new(frame("/passkeys"), Some("c.test"), &[], &[], None)
         .with_pending_passkeys(vec![passkey::waiting_passkey()]);
     expect_file!["snapshots/account.txt"].assert_eq(&join_states(&[
         full_document("account"),
         rendered("others wait", waiting),
+        rendered("under an address", AccountPage::new(frame("/account"), None, &[], &[], None)),
         of("orders signed on this page", open, None),
         of("asked, for a viewer", viewer("/passkeys"), Some(PasskeyStatus::Pending)),
         of("confirmed, for a viewer", viewer("/passkeys"), Some(PasskeyStatus::Confirmed)),
@@ -231,7 +233,9 @@ fn removed() {
 
 #[test]
 fn sign_in() {
-    expect_file!["snapshots/sign-in.txt"].assert_eq(&join_states(&[full_document("sign-in")]));
+    let under_an_address =
+        rendered("under an address", SignInPage::new(PageContext::new("Sign in", "", None, time(NOW)), None));
+    expect_file!["snapshots/sign-in.txt"].assert_eq(&join_states(&[full_document("sign-in"), under_an_address]));
 }
 
 #[test]

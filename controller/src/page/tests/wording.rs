@@ -105,8 +105,11 @@ fn the_list_counts_what_a_servers_document_lists() {
 #[test]
 fn tokens_are_listed_with_add_and_remove_actions() {
     let with = |tokens: &[lucia_people::api::token::TokenView]| {
-        render(&AccountPage::new(frame("/account"), "c.test", &[], &[], None).with_cli_sessions_and_tokens(&[], tokens))
-            .unwrap()
+        render(
+            &AccountPage::new(frame("/account"), Some("c.test"), &[], &[], None)
+                .with_cli_sessions_and_tokens(&[], tokens),
+        )
+        .unwrap()
     };
     let (none, one) = (with(&[]), with(&[token()]));
     assert!(none.contains("luciactl account token add NAME") && !none.contains("remove-token"));

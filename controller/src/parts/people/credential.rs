@@ -1,7 +1,7 @@
 //! What every credential has, and the one rule for when it counts.
 //!
-//! There are five kinds: passkeys, sessions of the page, read-only sessions, API tokens and plain tokens. An owner key
-//! vouches for each, and it ends with that key.
+//! There are six kinds: passkeys, one-time links, sessions of the page, read-only sessions, API tokens and plain tokens.
+//! An owner key vouches for each, and it ends with that key.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,7 +38,7 @@ pub(in crate::parts) trait CredentialScope {
     fn suits(&self, role: Role) -> bool;
 }
 
-/// A passkey starts sessions of the page.
+/// A passkey or a link starts sessions of the page.
 pub(super) struct SignInScope;
 
 impl CredentialScope for SignInScope {

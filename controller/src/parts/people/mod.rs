@@ -1,10 +1,12 @@
 //! People: the roster, applications, and sign-in credentials.
 //!
-//! Sessions and unconfirmed passkeys are only in memory, so people sign in again after a restart or a takeover.
+//! Sessions, links and unconfirmed passkeys are only in memory, so people sign in again after a restart or a takeover.
 
 mod addresses;
 mod applications;
 mod credential;
+mod link_sign_in;
+mod links;
 mod passkey_requests;
 mod pending_applications;
 mod read_only;
@@ -45,6 +47,7 @@ use crate::store::passkeys::Passkeys;
 use crate::store::roster_mark::ROSTER_MARK;
 use crate::store::table::{AddressesRow, CachedTable};
 use crate::store::tokens::TokenStore;
+use links::Links;
 use passkey_requests::PasskeyRequests;
 use pending_applications::WaitingApplications;
 use read_only::ReadOnlySessions;
@@ -76,6 +79,7 @@ pub struct People {
     requests: Mutex<PasskeyRequests>,
     waiting: Mutex<WaitingApplications>,
     passkeys: Mutex<Passkeys>,
+    links: Mutex<Links>,
     sessions: Mutex<Sessions>,
     read_only: Mutex<ReadOnlySessions>,
     encryption_keys: Mutex<EncryptionKeysView>,
@@ -134,6 +138,7 @@ impl People {
             requests: Mutex::default(),
             waiting: Mutex::new(WaitingApplications::load_and_prune(&queue).map_err(OpenError::Write)?),
             passkeys: Mutex::new(Passkeys::open(&store)?),
+            links: Mutex::default(),
             sessions: Mutex::default(),
             read_only: Mutex::default(),
             encryption_keys: Mutex::new(encryption_keys.map(|row| row.list).unwrap_or_default()),

@@ -2,7 +2,7 @@
 //!
 //! The browser holds 32 random bytes and we store their hash, so reading this memory or a log does not yield a cookie.
 //! A session ends after half an hour of inactivity, after twelve hours in total, or as soon as the roster no longer has
-//! its owner in the same role or the key that confirmed their passkey.
+//! its owner in the same role or the key that confirmed their passkey or made their link.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -19,11 +19,11 @@ use super::credential::{Credential, CredentialCheck};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Session {
-    /// Its key is the one that confirmed the passkey.
+    /// Its key is the one that confirmed the passkey, or made the link.
     pub(super) credential: Credential<Role>,
     pub(super) name: OwnerName,
-    /// The passkey that signed in.
-    pub(super) passkey: VerificationCode,
+    /// The passkey that signed in, unless a link did.
+    pub(super) passkey: Option<VerificationCode>,
     pub(super) from: IpAddr,
     /// When it began: wall time for display, and time since boot, which clock steps do not affect.
     pub(super) since: UnixTime,
@@ -140,7 +140,7 @@ mod tests {
                 end: CredentialEnd::SinceBoot(begun + SESSION_LIFETIME),
             },
             name: owner.name.parse().unwrap(),
-            passkey: "1a2b-3c4d-5e6f".parse().unwrap(),
+            passkey: None,
             from: [192, 0, 2, 1].into(),
             since: NOW,
             begun,

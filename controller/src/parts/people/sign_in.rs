@@ -9,7 +9,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use lucia_daemon::random;
 use lucia_people::api::audit::{AuditActor, AuditEntry};
-use lucia_people::api::read_only::{ReadOnlyForm, ReadOnlyView};
+use lucia_people::api::read_only::{ReadOnlyForm, ReadOnlyView, ReadScope};
 use lucia_people::api::sign_in::{
     PasskeyForm, PasskeyReceipt, PasskeyView, PasskeysView, SessionsView, SignIn, SignedIn,
 };
@@ -17,7 +17,7 @@ use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::challenge::Scope;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::limits::{PASSKEYS_PER_OWNER_MAX, SESSION_LIFETIME};
-use lucia_proto::owners::owner::{OwnerId, OwnerName, PageOrigin, Role};
+use lucia_proto::owners::owner::{Owner, OwnerId, OwnerName, PageOrigin, Role};
 use lucia_proto::pki::key::{Fingerprint, NodePublicKey, VerificationCode};
 
 use super::People;
@@ -97,38 +97,50 @@ impl People {
         let passkey = passkey.ok_or_else(|| sign_in_refusal("unknown passkey"))?;
         verified.map_err(|error| sign_in_refusal(format!("sign-in refused: {}", error_chain(&error))))?;
         let (credential, check) = (passkey_credential(&passkey), self.credential_check());
-        let Some((name, role)) = check.find_owner(&credential).map(|owner| (owner.name.clone(), owner.role)) else {
+        let Some(owner) = check.find_owner(&credential) else {
             return Err(sign_in_refusal("the passkey's owner, or the key that confirmed it, is not in the roster"));
         };
         if self.roster_has_passkey(&passkey.credential_id, &passkey.key) {
             return Err(sign_in_refusal("this passkey is now in the roster as a passkey for orders"));
         }
         self.challenges.consume(&sign_in.challenge_id, ChallengeUser::Owner(&passkey.owner))?;
-        let token = URL_SAFE_NO_PAD.encode(random::bytes::<32>()?.as_slice());
-        let end = CredentialEnd::SinceBoot(now.saturating_add(SESSION_LIFETIME));
-        let session = Session {
-            credential: Credential { owner: credential.owner, keys: credential.keys, scope: role, end },
-            name: name.clone(),
-            passkey: passkey.code,
-            from,
-            since: self.clock.now(),
-            begun: now,
-            used: now,
-        };
-        let expires_at = session.expires_at();
-        // Better an audit entry without a session than a session without an entry.
-        let actor = AuditActor::Owner(passkey.owner, name.clone());
-        let note = AuditEntry::new(self.clock.now(), actor, AuditAction::SignedIn);
-        self.audit.append_entries(vec![AuditEntry { from: Some(from), ..note }])?;
+        let (begun, session) = self.prepare_session(owner, credential.keys, Some(passkey.code), from)?;
         // A passkey removed meanwhile must not start a session, since its removal only ends existing ones.
         let passkeys = lock(&self.passkeys);
         if passkeys.find(&sign_in.credential_id).is_none() {
             return Err(sign_in_refusal("the passkey was removed in the meantime"));
         }
-        lock(&self.sessions).insert_evicting_lru(&token, session);
+        lock(&self.sessions).insert_evicting_lru(&begun.token, session);
         drop(passkeys);
-        tracing::info!(owner = %name, %from, "signed in to the page");
-        Ok(NewSession { answer: SignedIn { name, role, expires_at }, token })
+        tracing::info!(owner = %owner.name, %from, "signed in to the page");
+        Ok(begun)
+    }
+
+    /// Audits a sign-in, and returns its session for the caller to insert. The session ends with any of `keys`.
+    pub(super) fn prepare_session(
+        &self,
+        owner: &Owner,
+        keys: Vec<Fingerprint>,
+        passkey: Option<VerificationCode>,
+        from: IpAddr,
+    ) -> Result<(NewSession, Session), Refusal> {
+        let (token, now) = (URL_SAFE_NO_PAD.encode(random::bytes::<32>()?.as_slice()), self.clock.since_boot());
+        let end = CredentialEnd::SinceBoot(now.saturating_add(SESSION_LIFETIME));
+        let session = Session {
+            credential: Credential { owner: owner.id.clone(), keys, scope: owner.role, end },
+            name: owner.name.clone(),
+            passkey,
+            from,
+            since: self.clock.now(),
+            begun: now,
+            used: now,
+        };
+        // Better an audit entry without a session than a session without an entry.
+        let actor = AuditActor::Owner(owner.id.clone(), owner.name.clone());
+        let note = AuditEntry::new(self.clock.now(), actor, AuditAction::SignedIn);
+        self.audit.append_entries(vec![AuditEntry { from: Some(from), ..note }])?;
+        let answer = SignedIn { name: owner.name.clone(), role: owner.role, expires_at: session.expires_at() };
+        Ok((NewSession { answer, token }, session))
     }
 
     /// Returns the owner of a session, and marks it as used unless this is a background request.
@@ -190,7 +202,11 @@ impl People {
                 owner: owner.id.clone(),
                 keys: vec![started_by],
                 scope: (owner.role, form.scope),
-                end: CredentialEnd::SinceBoot(now.saturating_add(SESSION_LIFETIME)),
+                end: if form.scope == ReadScope::Following {
+                    CredentialEnd::Never
+                } else {
+                    CredentialEnd::SinceBoot(now.saturating_add(SESSION_LIFETIME))
+                },
             },
             name: owner.name.clone(),
             from: *from,
@@ -206,7 +222,7 @@ impl People {
         Ok(view)
     }
 
-    /// Ends one or all of the caller's sessions.
+    /// Ends one of the caller's sessions, or all of them and their unused links.
     ///
     /// # Errors
     /// `session_not_found` if the named session is not theirs; `persistence_failed` if the audit fails, in which case
@@ -216,6 +232,9 @@ impl People {
         let ends = |own: &VerificationCode, session: &Session| {
             of.is_none_or(|owner| session.credential.owner == *owner) && code.is_none_or(|code| code == own)
         };
+        if code.is_none() {
+            lock(&self.links).end_all_of(of);
+        }
         let of_page = lock(&self.sessions).end_matching(ends);
         let ended = of_page + self.lock_live_read_only_sessions().end_matching(of, code);
         let done = if ended == 0 && code.is_some() {
@@ -359,7 +378,7 @@ impl People {
             if removed == 0 {
                 return Err(Refusal::new(Code::PasskeyNotFound, format!("You have no passkey {code}.")));
             }
-            lock(&self.sessions).end_matching(|_, session| session.passkey == *code);
+            lock(&self.sessions).end_matching(|_, session| session.passkey.as_ref() == Some(code));
             Ok(())
         })
     }
@@ -368,6 +387,7 @@ impl People {
         let now = self.clock.since_boot();
         lock(&self.requests).remove_expired(now);
         drop(self.lock_live_read_only_sessions());
+        lock(&self.links).remove_expired(&self.credential_check());
         lock(&self.sessions).remove_expired(&self.credential_check());
     }
 }

@@ -31,6 +31,9 @@ pub const MUTE_MAX: Duration = Duration::from_secs(30 * 86_400);
 /// The connector calls every 5 s. After this long without a call, its report no longer counts.
 pub const CONNECTOR_FRESH: Duration = Duration::from_secs(45);
 
+/// The command that gives a site its first receiver.
+pub const ADD_RECEIVER: &str = "sudo lucia-connector add ntfy https://ntfy.example.org/TOPIC";
+
 checked_text! {
     /// The name of a receiver in the connector's settings.
     ReceiverName, BadReceiverName, "a receiver's name of up to 32 letters, digits, '_', '.' and '-', starting with a letter or digit",
@@ -246,36 +249,84 @@ pub struct AlertsView {
     pub seen_at: Option<UnixTime>,
     /// The connector's state; absent unless it has called in the last 45 s.
     pub report: Option<ConnectorReport>,
+    /// Without a report: what the controller finds wrong at this moment, most severe first.
+    pub unsent: Option<Counted<UnsentAlert, ALERTS_LISTED_MAX>>,
     /// The muted nodes, by name.
     pub mutes: List<Mute, MACHINES_MAX>,
 }
 
+/// A problem that no connector is tracking, so its start is unknown.
+#[serde_with::skip_serializing_none]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct UnsentAlert {
+    /// What is wrong.
+    pub finding: AlertFinding,
+    /// The node concerned; absent for a problem of the site.
+    pub node: Option<AlertNode>,
+}
+
+/// An open alert as the page and `luciactl` list it.
+#[derive(Clone, Copy, Debug)]
+pub struct AlertRow<'a> {
+    /// What is wrong.
+    pub finding: &'a AlertFinding,
+    /// The node concerned, if any.
+    pub node: Option<&'a AlertNode>,
+    /// When the problem began, which only a connector knows.
+    pub since: Option<UnixTime>,
+    /// When it ended; absent while it lasts.
+    pub ended_at: Option<UnixTime>,
+}
+
 impl AlertsView {
+    /// Returns the most severe open alerts, with or without a connector, and the number of all.
+    #[must_use]
+    pub fn open_alerts(&self) -> (Vec<AlertRow<'_>>, usize) {
+        let (tracked, unsent) = (self.report.as_ref().map(|report| &report.alerts), self.unsent.as_ref());
+        let count = tracked.map(|alerts| alerts.count).or_else(|| unsent.map(|alerts| alerts.count)).unwrap_or(0);
+        let tracked = tracked.into_iter().flat_map(|alerts| alerts.first.iter()).map(|alert| AlertRow {
+            finding: &alert.finding,
+            node: alert.node.as_ref(),
+            since: Some(alert.since),
+            ended_at: alert.ended_at,
+        });
+        let unsent = unsent.into_iter().flat_map(|alerts| alerts.first.iter()).map(|alert| AlertRow {
+            finding: &alert.finding,
+            node: alert.node.as_ref(),
+            since: None,
+            ended_at: None,
+        });
+        (tracked.chain(unsent).collect(), usize::try_from(count).unwrap_or(usize::MAX))
+    }
+
     /// Says why there is no report, and what to do.
     #[must_use]
     pub fn describe_missing_report(&self) -> String {
         if self.connector.is_none() {
-            return "Alerts are not set up. Install lucia-connector on the site's host, and run there: sudo \
-                    lucia-connector setup"
-                .to_owned();
+            return format!(
+                "Alerts are not sent anywhere. To get them, install lucia-connector on the site's host, and run there: \
+                 {ADD_RECEIVER}"
+            );
         }
         let since = match self.seen_at {
             Some(at) => format!("for {}", format_duration(self.server_time.since(at))),
             None => "yet".to_owned(),
         };
         format!(
-            "The connector has not reported {since}, so alerts and records are unknown. Check on its host: systemctl \
+            "The connector has not reported {since}, so alerts may not be sent, and records are unknown. Check on its host: systemctl \
              status lucia-connector"
         )
     }
 
     /// Describes an alert's state: `open`, `recovering` or `muted`.
     #[must_use]
-    pub fn describe_alert_state(&self, alert: &Alert) -> &'static str {
+    pub fn describe_alert_state(&self, alert: &AlertRow<'_>) -> &'static str {
         let is_muted = |node: &AlertNode| self.mutes.iter().any(|mute| mute.node_id == node.node_id);
         match alert.ended_at {
             Some(_) => "recovering",
-            None if alert.node.as_ref().is_some_and(is_muted) => "muted",
+            None if alert.node.is_some_and(is_muted) => "muted",
             None => "open",
         }
     }

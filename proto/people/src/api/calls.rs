@@ -108,7 +108,7 @@ impl Access {
         credential: Proof,
         scope: None,
         action: None,
-        read_only: Never,
+        read_only: With(ReadScope::Following),
     });
 
     /// A change to the caller's own data, allowed for viewers.
@@ -313,7 +313,11 @@ calls! {
     ConnectorReport: "POST" "/api/host/connector/report", Connector, connector::CONNECTOR_REPORT_MAX, alerts::ConnectorReport => connector::ReportReceipt;
     /// Signs in to the page with a passkey.
     SignIn: "POST" "/api/host/sessions", RateLimited, SIGN_IN_MAX, sign_in::SignIn => sign_in::SignedIn, [Code::ActorRequired, Code::ChallengeRefused, Code::TooManyRequests];
-    /// Starts a read-only session: for 12 hours, the given key may sign calls that only read. Takes the owner key.
+    /// Creates the secret of a link that signs the caller in to the page, once and within 2 minutes. Takes the owner key.
+    MakeLink: "POST" "/api/host/links", Access::change_own_data(AuditAction::SignedIn, Proof), 0, () => sign_in::SignInLink, [Code::PersistenceFailed];
+    /// Signs in to the page with the secret of a one-time link.
+    SignInWithLink: "POST" "/api/host/link-sessions", RateLimited, HOST_BODY_MAX, sign_in::LinkForm => sign_in::SignedIn, [Code::ActorRequired, Code::TooManyRequests, Code::PersistenceFailed];
+    /// Starts a read-only session: for 12 hours, the given key may sign calls that only read. One that follows an order lasts until it is unused for 15 minutes. Takes the owner key.
     StartReadOnly: "POST" "/api/host/read-only-sessions", Access::change_own_data(AuditAction::SignedIn, Proof), HOST_BODY_MAX, ReadOnlyForm => ReadOnlyView, [Code::BadKey, Code::PersistenceFailed];
     /// Lists the caller's sessions. The operator sees all sessions.
     Sessions: "GET" "/api/host/sessions", Access::viewer_read(None), 0, () => sign_in::SessionsView;
@@ -411,7 +415,11 @@ mod tests {
                 RateLimited => {
                     assert!(matches!(
                         row,
-                        PeopleCall::Challenge | PeopleCall::Apply | PeopleCall::SignIn | PeopleCall::AskPasskey
+                        PeopleCall::Challenge
+                            | PeopleCall::Apply
+                            | PeopleCall::SignIn
+                            | PeopleCall::SignInWithLink
+                            | PeopleCall::AskPasskey
                     ))
                 }
                 Access::Member(MemberAccess { role, credential, scope, action, .. }) => {
@@ -420,6 +428,7 @@ mod tests {
                         row,
                         PeopleCall::EndSessions
                             | PeopleCall::EndSession
+                            | PeopleCall::MakeLink
                             | PeopleCall::StartReadOnly
                             | PeopleCall::ApprovePasskey
                             | PeopleCall::RemovePasskey

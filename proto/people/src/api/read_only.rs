@@ -4,12 +4,18 @@
 //! signature.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::queries::QueryKind;
 use lucia_proto::owners::owner::OwnerName;
 use lucia_proto::pki::key::VerificationCode;
 use serde::{Deserialize, Serialize};
+
+/// A session that follows an order ends after this long without a call. `luciactl` gives up on a silent controller sooner.
+pub const FOLLOWING_IDLE: Duration = Duration::from_secs(15 * 60);
+/// Such sessions per person; a further one ends the least recently used.
+pub const FOLLOWING_PER_OWNER_MAX: usize = 64;
 
 /// How much a read-only session may read. Each scope includes the previous one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -20,6 +26,8 @@ pub enum ReadScope {
     Fleet,
     /// Also logs, scripts and job results, which may hold secrets.
     WithLogs,
+    /// Also the worker's confirmations. One command keeps its key in memory, to follow an order that it has signed.
+    Following,
 }
 
 impl ReadScope {

@@ -54,6 +54,12 @@ pub struct RuntimeView {
 }
 
 impl RuntimeView {
+    /// Whether the node has anything of a runtime, and so anything to show.
+    #[must_use]
+    pub fn is_in_use(&self) -> bool {
+        self.state != RuntimeStatus::NotInstalled || self.driver_version.is_some()
+    }
+
     /// Returns `None` for an agent that does not check its runtime. Its `Ready` only means that an engine runs.
     #[must_use]
     pub fn from_heartbeat(heartbeat: &Heartbeat) -> Option<Self> {

@@ -1,10 +1,11 @@
-//! Signing in to the page with a passkey: what the browser signs, and how a passkey is registered.
+//! Signing in to the page with a one-time link or a passkey: what the browser sends, and how a passkey is registered.
 //!
 //! A sign-in passkey is not in the roster and cannot sign orders. It signs the controller's challenge under its own
 //! prefix, so a signature over an order disguised as a sign-in is useless (`intent::passkey`). Anyone may submit a
 //! passkey. It works only once its code is confirmed with an owner key, and then signs in as that key's owner.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -15,12 +16,14 @@ use lucia_proto::base::limits::SPKI_DER_MAX;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::{Assertion, AssertionError, verify_assertion};
 use lucia_proto::owners::owner::{CredentialId, OwnerName, PageOrigin, Role};
+use lucia_proto::pki::controller_url::ControllerUrl;
 use lucia_proto::pki::endpoint_names::{EndpointName, EndpointNames};
 use lucia_proto::pki::key::VerificationCode;
 use lucia_proto::pki::passkey_key::{BadPasskeyKey, PasskeyKey};
 use lucia_proto::pki::signed::{from_base64, to_base64};
 
 use crate::api::read_only::ReadOnlyView;
+use crate::api::token::TokenSecret;
 
 /// The first line of the text that is hashed for a sign-in challenge.
 pub const SIGN_IN_HEAD: &str = "lucia-sign-in-v1";
@@ -28,6 +31,10 @@ pub const SIGN_IN_HEAD: &str = "lucia-sign-in-v1";
 pub const PASSKEY_CODE_HEAD: &str = "lucia-sign-in-passkey-v1\n";
 /// The name of the session cookie. Browsers accept this name only with `Secure`, `Path=/` and no domain.
 pub const SESSION_COOKIE: &str = "__Host-lucia-session";
+/// How long a one-time link works.
+pub const LINK_LIFETIME: Duration = Duration::from_secs(120);
+/// Unused links per person; a further one ends the oldest.
+pub const LINKS_PER_OWNER_MAX: usize = 4;
 
 /// Returns the page's origin for a controller without `page-origin`, or `None` if it has no DNS name: passkeys are
 /// bound to names, never to addresses.
@@ -67,6 +74,39 @@ impl SignIn {
     pub fn verify(&self, nonce: &Nonce, key: &PasskeyKey, origin: &PageOrigin) -> Result<(), AssertionError> {
         verify_assertion(&self.assertion, key, &passkey_challenge(&self.challenge_id, nonce), origin)
     }
+}
+
+/// Response of `MakeLink`: what a one-time link to the page is made of.
+#[serde_with::skip_serializing_none]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct SignInLink {
+    /// Signs in once. It is not an API token.
+    pub secret: TokenSecret,
+    /// When it stops working.
+    pub expires_at: UnixTime,
+    /// The controller's `page-origin`; absent if that is not set.
+    #[cfg_attr(feature = "test-support", schemars(with = "Option<String>"))]
+    pub page_origin: Option<PageOrigin>,
+}
+
+impl SignInLink {
+    /// Returns the link. The secret is in the fragment, which a browser sends to no server or proxy.
+    #[must_use]
+    pub fn to_url(&self, controller: &ControllerUrl) -> String {
+        let origin = self.page_origin.as_ref().map_or_else(|| controller.to_string(), ToString::to_string);
+        format!("{origin}/sign-in#link={}", self.secret.reveal())
+    }
+}
+
+/// Body of `SignInWithLink`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct LinkForm {
+    /// The secret in the link's fragment.
+    pub secret: TokenSecret,
 }
 
 /// Response of a sign-in, sent along with the cookie.
@@ -151,6 +191,7 @@ pub struct PasskeysView {
 }
 
 /// A page session.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(rename_all = "camelCase")]
@@ -161,8 +202,8 @@ pub struct SessionView {
     pub owner: OwnerName,
     /// The session's role.
     pub role: Role,
-    /// The passkey that signed in.
-    pub passkey: VerificationCode,
+    /// The passkey that signed in; absent if a one-time link did.
+    pub passkey: Option<VerificationCode>,
     /// The client's address.
     pub address: IpAddr,
     /// When it started.

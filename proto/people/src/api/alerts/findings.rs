@@ -102,7 +102,7 @@ pub fn notices(
         AlertFinding::new(AlertKind::SecurityUpdates, None, &summary, &text)
     });
     let reboot = updates.filter(|updates| updates.restart_required).map(|_| {
-        let text = format!("it needs a reboot to finish its updates. Run: luciactl restart {name}");
+        let text = format!("it needs a reboot to finish its updates. Run: luciactl reboot {name}");
         AlertFinding::new(AlertKind::RebootRequired, None, "reboot required", &text)
     });
     let failed = failed.iter().map(|(order, stage)| {

@@ -50,8 +50,8 @@ fn follow_fix_of_check_config(site: &Node) {
 
 fn send_first_alert(fleet: &Quickstart, peers: &Peers, topic: &str) {
     let site = &fleet.site;
-    for command in ["luciactl alerts", "luciactl alerts test phone"] {
-        assert!(assert_exit(69, site, command).contains("lucia-connector setup"));
+    for (status, command) in [(0, "luciactl alerts"), (69, "luciactl alerts test phone")] {
+        assert!(assert_exit(status, site, command).contains("lucia-connector"));
     }
     block("alerts.md#set-up-the-connector").run(root(site));
     append_settings(site, "alerts.md#send-a-test-alert", &[("https://ntfy.example.org/servers", topic)], "");
