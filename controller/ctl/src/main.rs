@@ -25,6 +25,7 @@ mod retry;
 mod roster;
 mod select;
 mod session;
+mod ssh;
 mod stacks;
 mod tls;
 mod trust;

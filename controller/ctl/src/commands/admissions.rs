@@ -25,7 +25,7 @@ use tokio::time::{Instant, sleep};
 
 use super::approve::{describe_replacement, draft_admission, save_replaced_orders, submit_admission};
 use super::onboarding::push_inventory;
-use super::{announcements, reapply};
+use super::{announcements, expected, reapply};
 use crate::client::{Client, OwnerIdentity};
 use crate::orders::fingerprint;
 use crate::orders::named_nodes;
@@ -66,6 +66,7 @@ Examples:
   luciactl machines approve
   luciactl machines approve 1a2b-3c4d-5e6f --fingerprint HEX --hostname web-1 --disk ID
   luciactl machines approve 1a2b-3c4d-5e6f --fingerprint HEX --hostname web-1 --replaces web-1
+  luciactl machines approve 1a2b-3c4d-5e6f --fingerprint HEX --hostname web-1 --wait
   luciactl machines approve 1a2b-3c4d-5e6f --fingerprint \"FIRST ROW
     SECOND ROW\" --hostname web-1 --disk ID
 
@@ -75,8 +76,11 @@ erases nothing.")]
 pub(crate) struct ApproveArgs {
     #[command(flatten)]
     machine: Option<super::approve::Approve>,
-    /// Without CODE: how long to accept new machines, 1 to 60 minutes.
-    #[arg(long, value_name = "N", default_value = "30", conflicts_with = "code")]
+    /// Accept new machines until the running server with this CODE asks to join, and approve it then.
+    #[arg(long, requires = "code", conflicts_with_all = ["disk", "replaces"])]
+    wait: bool,
+    /// Without CODE, or with --wait: how long to accept new machines, 1 to 60 minutes.
+    #[arg(long, value_name = "N", default_value = "30")]
     minutes: Minutes,
 }
 
@@ -89,8 +93,13 @@ struct ComparedMachine {
 }
 
 pub(super) async fn approve_machines(session: &Session, args: ApproveArgs) -> Result<(), Failure> {
-    if let Some(machine) = args.machine {
-        return super::approve::approve_machine(session, machine).await;
+    match args.machine {
+        Some(machine) if args.wait => {
+            let (machine, assume_yes) = machine.into_expected()?;
+            return expected::approve_when_it_asks(session, machine, args.minutes, assume_yes).await;
+        }
+        Some(machine) => return super::approve::approve_machine(session, machine).await,
+        None => {}
     }
     let client = &session.client;
     let me = session.require_owner("luciactl machines approve")?;

@@ -39,6 +39,8 @@ problems! {
     pub(crate) enum ApproveError {
         NotDiscovered(code: VerificationCode, phase: MachinePhase) = "not_approved", FAILED,
             ["nothing was approved: {code} is not waiting for approval (its state is: {})", describe_phase(*phase)], ["see luciactl machines for the next step"];
+        OtherCode(code: VerificationCode, of_key: VerificationCode) = "fingerprint_mismatch", FAILED,
+            ["nothing was approved: the fingerprint has the code {of_key}, not {code}"], ["copy both from the machine's own screen"];
         Over(code: VerificationCode) = "not_approved", FAILED, ["nothing was approved: the request of {code} has expired"],
             ["run luciactl machines open, then its installer or lucia-node-agent join again"];
         Runs(code: VerificationCode) = "not_approved", FAILED,
@@ -84,6 +86,17 @@ pub(crate) struct Approve {
     /// Approve without asking, even if that erases a disk.
     #[arg(long)]
     yes: bool,
+}
+
+impl Approve {
+    /// Returns the key and the name of a machine that the controller has yet to hear of, and whether to sign without asking.
+    pub(super) fn into_expected(self) -> Result<((Fingerprint, Hostname), bool), Failure> {
+        let key = fingerprint::argument_or_prompt(self.fingerprint, self.yes)?;
+        if key.verification_code() != self.code {
+            return Err(ApproveError::OtherCode(self.code, key.verification_code()).into());
+        }
+        Ok(((key, self.hostname), self.yes))
+    }
 }
 
 async fn require_permission(client: &Client, me: &OwnerIdentity, replaces: bool) -> Result<(), Failure> {

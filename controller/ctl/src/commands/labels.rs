@@ -120,6 +120,16 @@ pub(super) async fn show_or_change_labels(session: &Session, args: LabelArgs) ->
     nodes.iter().try_for_each(|node| print_labels(session, name(node), &labels_of(node).unwrap_or_default()))
 }
 
+/// Gives labels to nodes that this owner has just added.
+pub(super) async fn set_labels(session: &Session, nodes: BTreeSet<NodeId>, labels: &Labels) -> Result<(), Failure> {
+    if nodes.is_empty() {
+        return Ok(());
+    }
+    let body = LabelNodes { set: labels.clone(), remove: Vec::new() };
+    let change = LabelChange { body, nodes: nodes.iter().map(|id| (id.clone(), id.as_str())).collect() };
+    apply(session, &[change], &session.require_owner("labeling")?.fleet_digest(), false).await.map(drop)
+}
+
 async fn show_labels(session: &Session, names: &[&str]) -> Result<(), Failure> {
     let fleet = session.client.fetch_nodes().await?.nodes;
     let ids = names.iter().map(|name| resolve_by_name(&fleet, name)).collect::<Result<Vec<_>, _>>()?;

@@ -4,6 +4,8 @@
 //! and a reply with another code aborts the login. Only a roster signed by a worker in the pinned root's bundle proves
 //! that the key was approved.
 
+mod via;
+
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -22,7 +24,9 @@ use lucia_proto::pki::chain::Root;
 use lucia_proto::pki::controller_url::ControllerUrl;
 use lucia_proto::pki::key::{Fingerprint, PrivateKey, VerificationCode};
 use serde::Serialize;
+use tokio::time::Instant;
 
+use self::via::{SiteAddress, SiteShell};
 use super::owners::role_name;
 use crate::apply::submit_application;
 use crate::call_error::CallError;
@@ -41,14 +45,15 @@ use crate::output::text::{push_field, push_fingerprint};
 use crate::problem::{FAILED, Failure, REFUSED, USAGE, problems};
 use crate::roster::{self};
 use crate::session::{self, Invocation, SessionError};
+use crate::ssh::Destination;
 use crate::tls::Address;
 
 const ROOT: &str = "root.pem";
 const KEY: &str = "owner.key";
 /// The public half of an owner key that an ssh-agent holds.
 const AGENT_KEY: &str = "ssh-agent.pub";
-/// The interval between polls of the roster.
-const PAUSE: Duration = Duration::from_secs(2);
+/// The shortest and the longest interval between polls of the roster.
+const PAUSES: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(2)];
 
 problems! {
     pub(crate) enum LoginError {
@@ -72,6 +77,8 @@ problems! {
             ["this key is no longer in the roster, and a key that was removed cannot be approved again"],
             ["Create a new key:\n  {new_login}\nIf the site was restored from a backup that is older than this key, run \
               there instead:\n  {approve}"];
+        NoName = "", USAGE, ["your account's name cannot be a name in the roster"], ["choose one with --name NAME"];
+        NoUrl = "", USAGE, ["the site has no name"], ["give the controller's URL"];
         NotApproved = "not_approved", FAILED, ["the key was not approved in time"],
             ["run the same luciactl login command to reapply with the same key"];
     }
@@ -80,24 +87,33 @@ problems! {
 /// Create an owner key on this computer, apply to join the roster, and save a context.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Example:
+Examples:
+  luciactl login --via ssh://root@site.example.org
+  luciactl login --via admin@192.0.2.7 --for alice
   luciactl login https://controller.example.org:8443 --name alice --root-sha256 HEX
-HEX is the SHA-256 of the fleet's root certificate. Get it from the site's host, where
-lucia-enrollment-worker setup and status show it. Your key never leaves this computer.
-Run the same command again to reapply with the same key.")]
+
+With --via, there is nothing to copy. Otherwise HEX is the SHA-256 of the fleet's root
+certificate, which lucia-enrollment-worker status shows on the site's host. Your key
+never leaves this computer. Run the same command again to reapply with the same key.")]
 pub(crate) struct Login {
     /// The controller's URL, with a name or an address that setup gave the site: https://HOST or https://HOST:PORT.
-    #[arg(value_name = "URL")]
-    url: ControllerUrl,
+    #[arg(value_name = "URL", required_unless_present = "via")]
+    url: Option<ControllerUrl>,
+    /// Log in to the site's host with your ssh, as root or with sudo, to read the root's hash and approve the new key.
+    #[arg(long, value_name = "HOST", conflicts_with_all = ["root", "root_sha256"])]
+    via: Option<Destination>,
+    /// With --via: add the key to this person, who is in the roster with another computer.
+    #[arg(long = "for", value_name = "NAME", requires = "via", conflicts_with = "name")]
+    further_key_of: Option<OwnerName>,
     /// Fetch the root certificate from the controller, and trust it only if it has this SHA-256. Asked for if omitted.
     #[arg(long, value_name = "HEX", value_parser = Digest::parse_lenient)]
     root_sha256: Option<Digest>,
     /// Read the root certificate from this PEM file instead.
     #[arg(long, value_name = "FILE", conflicts_with = "root_sha256")]
     root: Option<PathBuf>,
-    /// Your name in the roster.
+    /// Your name in the roster [default: your account's name].
     #[arg(long)]
-    name: OwnerName,
+    name: Option<OwnerName>,
     /// Store the key without a passphrase. Anyone who can read the file can then act as you.
     #[arg(long, conflicts_with = "passphrase_file")]
     no_passphrase: bool,
@@ -126,10 +142,19 @@ pub(super) async fn login(invocation: &Invocation, args: Login) -> Result<(), Fa
     if place.socket.is_some() {
         return Err(SessionError::OwnersOnly("luciactl login does not work with --socket: it").into());
     }
-    let controller = args.url;
-    let root = match &args.root {
-        Some(file) => session::read_root_certificate(file)?,
-        None => fetch_root(&controller, args.root_sha256).await?,
+    let own_name = args.name.clone().or_else(|| args.further_key_of.clone()).or_else(account_name);
+    let own_name = own_name.ok_or(LoginError::NoName)?;
+    let mut site = args.via.as_ref().map(SiteShell::open).transpose()?;
+    let (controller, root) = match (&mut site, args.url) {
+        (Some(site), url) => find_controller(site.read_address()?, url).await?,
+        (None, url) => {
+            let url = url.ok_or(LoginError::NoUrl)?;
+            let root = match &args.root {
+                Some(file) => session::read_root_certificate(file)?,
+                None => fetch_root(&url, args.root_sha256).await?,
+            };
+            (url, root)
+        }
     };
     let mut config = Config::load(place)?;
     let name = match &place.context {
@@ -146,7 +171,7 @@ pub(super) async fn login(invocation: &Invocation, args: Login) -> Result<(), Fa
         socket: None,
         controller: Some(controller.clone()),
         root: Some(format!("{name}/{ROOT}").into()),
-        name: Some(args.name.clone()),
+        name: Some(own_name.clone()),
         key: Some(format!("{name}/{key_name}").into()),
     };
     if config.contexts.contexts.get(&name).is_some_and(|existing| *existing != entry) {
@@ -169,7 +194,7 @@ pub(super) async fn login(invocation: &Invocation, args: Login) -> Result<(), Fa
     let read_only = ReadOnlyState::load(SessionFile::new(&controller, root.sha256(), &key_file), false);
     let me = OwnerIdentity::new(&controller, root, key, &key_file, read_only)?;
 
-    let application = Application::try_sign(args.name.clone(), me.fleet_digest(), clock::now(), &me.key)?;
+    let application = Application::try_sign(own_name.clone(), me.fleet_digest(), clock::now(), &me.key)?;
     let own = owner::verification_code(me.key.public());
     let applied = submit_application(&me, &application, &own).await?;
     me.record_application().map_err(ContextError::File)?;
@@ -182,25 +207,50 @@ pub(super) async fn login(invocation: &Invocation, args: Login) -> Result<(), Fa
     let client = Client::Owner(Box::new(me));
     if was_in_roster && is_refused_as_stranger(&client).await {
         // Named after the old key, so that no earlier context has this name.
-        let new_login = format!(
-            "luciactl login {controller} --name {} --root-sha256 {root_sha256} --context after-{own}",
-            args.name
-        );
+        let new_login =
+            format!("luciactl login {controller} --name {own_name} --root-sha256 {root_sha256} --context after-{own}");
         let approve = format!("lucia-enrollment-worker owner approve {own} --fingerprint {fingerprint}");
         return Err(LoginError::Removed(new_login, approve).into());
     }
     let pending =
         PendingLogin { context: &name, verification_code: own.clone(), fingerprint, expires_at: applied.expires_at };
-    out.print(&pending, || application_message(&name, &args.name, &own, &fingerprint, applied.expires_at))?;
+    if let Some(mut site) = site {
+        site.approve(&fingerprint, args.further_key_of.as_ref()).await?;
+        out.print(&pending, || format!("Your owner key is approved. Now using context {name}.\n"))?;
+    } else {
+        out.print(&pending, || application_message(&name, &own_name, &own, &fingerprint, applied.expires_at))?;
+    }
     // With an ssh-agent, every poll of the roster would need a confirmation.
     if args.no_wait || args.ssh_agent.is_some() {
         return Ok(());
     }
-    wait_for_approval(&client, &args.name).await?;
+    if args.via.is_none() && !out.json {
+        print_note("Waiting for approval. Ctrl-C is safe: the request stays open.");
+    }
+    let owner = wait_for_approval(&client, &own_name).await?;
+    if !out.json {
+        print_note(&approval_message(&owner));
+    }
     if let Some(me) = client.identity().filter(|_| !out.json) {
         me.try_auto_start_session().await;
     }
     Ok(())
+}
+
+fn account_name() -> Option<OwnerName> {
+    nix::unistd::User::from_uid(nix::unistd::getuid()).ok()??.name.to_lowercase().parse().ok()
+}
+
+/// Returns the first of the site's URLs at which its controller answers, or the failure at the first.
+async fn find_controller(site: SiteAddress, given: Option<ControllerUrl>) -> Result<(ControllerUrl, Root), Failure> {
+    let mut first_failure = None;
+    for url in given.map_or(site.controller_urls, |given| vec![given]) {
+        match fetch_root(&url, Some(site.fleet)).await {
+            Ok(root) => return Ok((url, root)),
+            Err(failure) => first_failure = first_failure.or(Some(failure)),
+        }
+    }
+    Err(first_failure.unwrap_or_else(|| LoginError::NoUrl.into()))
 }
 
 async fn is_refused_as_stranger(client: &Client) -> bool {
@@ -276,11 +326,10 @@ fn open_or_create_key(
 }
 
 /// Waits until the key is in the roster.
-async fn wait_for_approval(client: &Client, requested_name: &OwnerName) -> Result<(), Failure> {
-    let Some(me) = client.identity() else { return Ok(()) };
-    print_note("Waiting for approval. Ctrl-C is safe: the request stays open.");
-    let most = APPLICATION_LIFETIME.as_secs() / PAUSE.as_secs();
-    for _ in 0..most {
+async fn wait_for_approval(client: &Client, requested_name: &OwnerName) -> Result<Owner, Failure> {
+    let (me, begun) = (client.identity().ok_or(SessionError::OwnersOnly("logging in"))?, Instant::now());
+    let [shortest, longest] = PAUSES;
+    while begun.elapsed() < APPLICATION_LIFETIME {
         let entry = match client.call(PeopleCall::Roster, &"").await {
             Err(error) if is_retryable(&error) => None,
             view => roster::find_own_entry(&view?, me)?,
@@ -289,11 +338,10 @@ async fn wait_for_approval(client: &Client, requested_name: &OwnerName) -> Resul
             if owner.name != *requested_name {
                 return Err(LoginError::OtherName(owner.name, requested_name.clone()).into());
             }
-            print_note(&approval_message(&owner));
             encryption::share_key_of_new_owner(client, me, owner.role).await;
-            return Ok(());
+            return Ok(owner);
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep((begun.elapsed() / 4).clamp(shortest, longest)).await;
     }
     Err(LoginError::NotApproved.into())
 }
@@ -345,7 +393,7 @@ fn application_message(
 
 fn approval_message(owner: &Owner) -> String {
     let next = match owner.role {
-        owner::Role::Owner => "To add servers: luciactl machines approve",
+        owner::Role::Owner => "To add servers: luciactl nodes add USER@HOST",
         owner::Role::Viewer => "To see the servers: luciactl nodes",
     };
     format!("You are in the roster as {}, {}. {next}", owner.name, role_name(owner.role))

@@ -1,6 +1,7 @@
 //! All commands, one file per noun, each with its arguments, call, output and errors.
 
 mod acts;
+mod add;
 mod admissions;
 mod agents;
 mod alerts;
@@ -11,6 +12,7 @@ mod clones;
 mod completions;
 mod contexts;
 mod events;
+mod expected;
 mod history;
 mod inventory;
 mod jobs;
@@ -94,7 +96,7 @@ verbs! {
 #[derive(Debug, Args)]
 pub(crate) struct NoArguments;
 
-/// List the nodes, or show, label, rename or remove one.
+/// List the nodes, or add, show, label, rename or remove some.
 ///
 /// The list shows "-" for what is unknown. Addresses, certificates and ids are in -o wide. To list a node that has the
 /// name of a command, use --node.
@@ -104,6 +106,7 @@ Examples:
   luciactl nodes
   luciactl nodes --label role=db
   luciactl nodes -o wide
+  luciactl nodes add admin@web-1 admin@web-2
   luciactl nodes show web-1")]
 pub(crate) struct NodesCommand {
     #[command(flatten)]
@@ -117,6 +120,7 @@ verbs! {
     /// List the nodes. This is the default.
     #[command(after_help = "Example:\n  luciactl nodes list --label role=db")]
     List(NodeChoice) = session node_list::list_nodes;
+    Add(add::AddArgs) = session add::add_nodes;
     Show(nodes::Node) = session nodes::show_node;
     History(history::HistoryArgs) = session history::show_usage_history;
     Events(events::Events) = session events::list_events;

@@ -138,7 +138,7 @@ impl Drop for NoEchoGuard {
     }
 }
 
-fn prompt_hidden(prompt: &str) -> Result<Zeroizing<String>, PassphraseError> {
+pub(crate) fn prompt_hidden(prompt: &str) -> Result<Zeroizing<String>, PassphraseError> {
     let terminal = OpenOptions::new().read(true).write(true).open(TERMINAL).map_err(PassphraseError::NoTerminal)?;
     let mut quiet = NoEchoGuard::disable_echo(terminal).map_err(PassphraseError::NoTerminal)?;
     quiet.terminal.write_all(prompt.as_bytes()).map_err(PassphraseError::NoTerminal)?;
