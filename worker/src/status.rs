@@ -14,6 +14,7 @@ use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::owner_queue::{AuditHeadFile, OwnerFile};
 use lucia_proto::files::worker_status::{WorkerStatus, WorkerUnavailable};
 use lucia_proto::owners::owner::{OwnerName, Role};
+use lucia_proto::pki::controller_url::ControllerUrl;
 use lucia_proto::register::AccessState;
 use serde::Serialize;
 
@@ -57,6 +58,9 @@ pub struct Status {
     pub admission: &'static str,
     /// SHA-256 of the root.
     pub fleet: Option<Digest>,
+    /// Where owners and servers reach the controller.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub controller_urls: Vec<ControllerUrl>,
     /// Where the root's key is, as long as it has not been taken offline.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub root_key: Option<PathBuf>,

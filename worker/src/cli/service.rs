@@ -16,7 +16,7 @@ use crate::config::Config;
 use crate::cycle::{CycleSummary, Worker};
 use crate::owners::queue::OwnerQueue;
 use crate::queue::Queue;
-use crate::site::services::Recovery;
+use crate::site::services::{Recovery, controller_urls};
 use crate::site::setup::find_root_key;
 use crate::status::{self, Status};
 use crate::watch::{WakeReason, Watch};
@@ -68,8 +68,9 @@ fn show_status(settings_path: &Path, output: Output) -> VerbResult {
     }
     // Only root can see the key once it has been moved.
     let root_key = find_root_key(&config.state_dir);
+    let controller_urls = controller_urls(settings_path, &config);
     become_state_dir_owner(&config)?;
-    let mut status = Status { root_key, ..status::collect_status(&config, now()) };
+    let mut status = Status { root_key, controller_urls, ..status::collect_status(&config, now()) };
     status.acts.extend(super::provisioning::check_settings_applied(settings_path, &config));
     // The other problems follow from this one, and no service would start as they advise.
     if let Err(unfinished) = Recovery::refuse_if_unfinished(settings_path) {

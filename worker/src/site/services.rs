@@ -1,11 +1,15 @@
 //! The rest of the site, as root's commands reach it: the controller's program, and the services.
 
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use lucia_daemon::exit::Exit;
 use lucia_daemon::failure::OrFailed as _;
 use lucia_durable::{DirRules, FileLock, Owner, PrivateDir};
+use lucia_proto::node::registration::FLEET_SERVER_NAME;
+use lucia_proto::pki::controller_url::ControllerUrl;
+use lucia_proto::pki::endpoint_names::EndpointNames;
 use nix::unistd::{Uid, User};
 use serde::Deserialize;
 
@@ -21,8 +25,9 @@ pub(super) const CONTROLLER: &str = "lucia-controller";
 pub(super) const WORKER: &str = "lucia-enrollment-worker";
 pub(super) const BACKUP_TIMER: &str = "lucia-backup.timer";
 const SYSTEM_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin";
+pub(super) const DEFAULT_PORT: u16 = 8443;
 const RELAY: &str = "lucia-relay";
-const CONNECTOR: &str = "lucia-connector";
+pub(super) const CONNECTOR: &str = "lucia-connector";
 /// No service starts while this file is beside the settings; see the units.
 const RECOVERY_FILE: &str = "recovery-in-progress";
 const RECOVERY_LOCK: &str = ".recovery.lock";
@@ -31,6 +36,7 @@ const RECOVERY_LOCK: &str = ".recovery.lock";
 #[derive(Default, Deserialize)]
 pub(super) struct PartialControllerSettings {
     pub(super) socket: Option<PathBuf>,
+    listen: Option<SocketAddr>,
     #[serde(default)]
     store: StoreSettings,
 }
@@ -49,6 +55,15 @@ impl PartialControllerSettings {
     pub(super) const fn uses_postgres(&self) -> bool {
         self.store.url.is_some()
     }
+}
+
+/// Returns where owners and servers reach the controller, the main name first.
+pub(crate) fn controller_urls(settings_path: &Path, config: &Config) -> Vec<ControllerUrl> {
+    let listen = Site { settings_path, config }.controller_settings().listen;
+    let port = listen.map_or(DEFAULT_PORT, |listen| listen.port());
+    let names = config.endpoint_names.iter().flat_map(EndpointNames::iter);
+    let names = names.filter(|name| name.to_string() != FLEET_SERVER_NAME);
+    names.map(|name| ControllerUrl { host: name.clone(), port }).collect()
 }
 
 pub(super) struct Site<'a> {

@@ -4,8 +4,10 @@
 //! into the worker's directory runs as a child process that gives up root.
 
 mod host;
+mod local;
 mod names;
 mod plan;
+mod programs;
 mod root_key;
 mod steps;
 
@@ -20,6 +22,7 @@ use lucia_people::text::display::join_command;
 use nix::unistd::Uid;
 
 use self::host::SiteHost;
+use self::local::LocalOwner;
 pub(super) use self::names::set_value;
 pub(super) use self::plan::CONTAINER_TMPFILES;
 pub(crate) use self::plan::SetupArgs;
@@ -42,14 +45,16 @@ pub(crate) fn run(args: &SetupArgs, settings_path: &Path) -> VerbResult {
         return Err(Exit::new(CONFIG, format!("setup starts a service that reads {DEFAULT_PATH}; leave out --config")));
     }
     if !Uid::effective().is_root() {
-        return Err(Exit::failed("setup writes /etc/lucia and starts services; run it as root"));
+        return Err(Exit::failed("setup writes /etc/lucia and starts services; run it with sudo"));
     }
     // The root key passes through this process. A system that refuses the protection is no reason to stop.
     let _ = disable_core_dumps_and_ptrace();
     super::services::Recovery::refuse_if_unfinished(settings_path)?;
-    let (host, steps) = plan::plan_setup(args, settings_path)
-        .map_err(|exit| Exit::new(exit.code, format!("{}\nNothing was changed.", exit.message)))?;
+    let unchanged = |exit: Exit| Exit::new(exit.code, format!("{}\nNothing was changed.", exit.message));
+    let owner = args.local.then(|| LocalOwner::find(args.passphrase_file.as_deref())).transpose().map_err(unchanged)?;
+    let (host, mut steps) = plan::plan_setup(args, settings_path).map_err(unchanged)?;
     let is_import_outdated = host.has_fleet() && steps.iter().any(|step| matches!(step, SetupStep::WriteBrowserCa(_)));
+    steps.extend(owner.iter().flat_map(|owner| [SetupStep::LogIn(owner.clone()), SetupStep::Join(owner.clone())]));
     for (step, number) in steps.iter().zip(1..) {
         print(&format!("[{number}/{}] {step}\n", steps.len()));
         if !args.dry_run {
@@ -58,8 +63,11 @@ pub(crate) fn run(args: &SetupArgs, settings_path: &Path) -> VerbResult {
             })?;
         }
     }
-    let outcome =
-        if args.dry_run { "\nDry run: nothing was changed.\n".to_owned() } else { next_steps_message(&host)? };
+    let outcome = match &owner {
+        _ if args.dry_run => "\nDry run: nothing was changed.\n".to_owned(),
+        Some(owner) => owner.list_nodes().map(|()| local_message(&host, owner))?,
+        None => next_steps_message(&host)?,
+    };
     let warning = if args.registration && !orchestrators::has_ca(&host.config.state_dir) {
         "\nWarning: announcements are refused until the fleet has a CA for orchestrators. Run:\n   \
          lucia-enrollment-worker orchestrator-ca\n"
@@ -90,8 +98,25 @@ pub(crate) fn run_root_key_protection(settings_path: &Path) -> VerbResult {
         .unwrap_or_default())
 }
 
+fn local_message(host: &SiteHost, owner: &LocalOwner) -> String {
+    let (url, name, to) = (host.url(), &owner.name, &host.name);
+    format!(
+        "\nThe site is running, and {name} is its owner. Servers must be able to reach {to} on TCP port {}.\n\n\
+         Add servers:    luciactl nodes add USER@HOST ...\n\
+         Open the page:  luciactl page   (at {url}/; your browser needs {})\n\
+         Get alerts:     sudo lucia-connector add --help\n\n\
+         An owner key on the site's host is less safe than on your own computer. To move, run there: \
+         luciactl login --via {}@{to} --for {name}\n\
+         Backups and their keys are still on this host. To keep them elsewhere, see: luciactl status\n",
+        url.port,
+        host.browser_ca_path().display(),
+        owner.account()
+    )
+}
+
 fn next_steps_message(host: &SiteHost) -> VerbResult {
-    let (root, name, port) = (host.read_root_certificate()?.sha256(), &host.name, host.listen.port());
+    let (root, url) = (host.read_root_certificate()?.sha256(), host.url());
+    let (name, port) = (&url.host, url.port);
     let mut out = if host.has_controller {
         "\nThe site is running.\n".to_owned()
     } else {
@@ -104,15 +129,17 @@ fn next_steps_message(host: &SiteHost) -> VerbResult {
     let _ = write!(
         out,
         "\nRoot SHA-256: {root}\n\nOwners and servers must be able to reach {name} on TCP port {port}.\n\n\
+         On your own computer, with ssh to this host and to the servers:\n   \
+         luciactl login --via root@{name}\n   \
+         luciactl nodes add USER@HOST ...\n\n\
+         Or without ssh:\n\
          1. On your own computer:\n   \
-         luciactl login https://{name}:{port} --name \"$USER\" --root-sha256 {root}\n\
+         luciactl login {url} --name \"$USER\" --root-sha256 {root}\n\
          2. On this host:\n   lucia-enrollment-worker owner approve\n\
          3. On your own computer:\n   luciactl machines approve\n\
-         4. On each server, as root:\n   {}\n\
-         5. Open the web page at https://{name}:{port}/ (or at page-origin, if you set it).\n   \
-         Import {} into your browser. Add a passkey there, then confirm its code on your own computer:\n   \
-         luciactl account passkey approve CODE\n",
-        join_command(&format!("{name}:{port}"), root),
+         4. On each server, as root:\n   {}\n\n\
+         To open the web page, import {} into your browser, and run:\n   luciactl page\n",
+        join_command(&url.authority(), root),
         host.browser_ca_path().display()
     );
     if let Ok(Some(backups)) = BackupSettings::read(settings_dir(&host.settings))

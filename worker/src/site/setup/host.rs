@@ -5,8 +5,9 @@ use std::path::{Path, PathBuf};
 
 use lucia_daemon::exit::Exit;
 use lucia_durable::{DirRules, FileRules, Owner, PrivateDir};
-use lucia_proto::base::names::DnsName;
 use lucia_proto::pki::chain::Root;
+use lucia_proto::pki::controller_url::ControllerUrl;
+use lucia_proto::pki::endpoint_names::EndpointName;
 use zeroize::Zeroizing;
 
 use super::names::NameChange;
@@ -29,7 +30,7 @@ pub(super) struct SiteHost {
     pub(super) settings: PathBuf,
     pub(super) config: Config,
     pub(super) worker_uid: u32,
-    pub(super) name: DnsName,
+    pub(super) name: EndpointName,
     pub(super) name_change: Option<NameChange>,
     /// False if the controller runs in a container.
     pub(super) has_controller: bool,
@@ -40,6 +41,10 @@ pub(super) struct SiteHost {
 impl SiteHost {
     pub(super) fn site(&self) -> Site<'_> {
         Site { settings_path: &self.settings, config: &self.config }
+    }
+
+    pub(super) fn url(&self) -> ControllerUrl {
+        ControllerUrl { host: self.name.clone(), port: self.listen.port() }
     }
 
     pub(super) fn recovery_key_path(&self) -> PathBuf {

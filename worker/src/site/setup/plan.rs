@@ -9,23 +9,23 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use lucia_daemon::exit::{CONFIG, Exit};
 use lucia_durable::{Owner, PrivateDir};
-use lucia_proto::base::names::DnsName;
 use lucia_proto::node::registration::FLEET_SERVER_NAME;
 use lucia_proto::pki::chain::Root;
 use lucia_proto::pki::endpoint_names::EndpointName;
 use serde::Deserialize;
 
 use super::host::{OWN_DIR_RULES, ROOT_KEY, SiteHost, read_secret};
-use super::names::NameChange;
+use super::names::{NameChange, propose_names, refuse_name_of_node};
+use super::programs::{program_output, run_program};
 use super::root_key::{protected_dir, read_copies};
-use super::steps::{SetupStep, has_changed_since_start, program_output, run_program, socket_dir_tmpfiles_rules};
+use super::steps::{SetupStep, has_changed_since_start, socket_dir_tmpfiles_rules};
 use crate::backup;
 use crate::backup::state::{BackupSettings, LastBackup};
 use crate::ca::is_same_browser_ca;
 use crate::command::user::settings_dir;
 use crate::config::{Config, NameOrId, Settings, default_settings_text, parse_endpoint_names};
 use crate::files::has_files;
-use crate::site::services::{BACKUP_TIMER, CONTROLLER, WORKER};
+use crate::site::services::{BACKUP_TIMER, CONNECTOR, CONTROLLER, DEFAULT_PORT, WORKER};
 
 const CONTROLLER_TEMPLATE: &str = include_str!("../../../../controller/controller.toml");
 const COMPOSE_TEMPLATE: &str = include_str!("../../../../controller/compose.yaml");
@@ -35,11 +35,19 @@ pub(in crate::site) const CONTAINER_TMPFILES: &str = "/etc/tmpfiles.d/lucia-cont
 
 #[derive(Debug, Args)]
 pub(crate) struct SetupArgs {
-    /// The DNS name at which owners and servers reach this host. Required the first time.
+    /// Also make you an owner and this host a node. It asks only for a new passphrase.
+    ///
+    /// "You" is the user who ran sudo, or root.
+    #[arg(long, conflicts_with = "controller_uid")]
+    pub(super) local: bool,
+    /// With --local: read the passphrase from the first line of this file, which must belong to that user.
+    #[arg(long, value_name = "FILE", requires = "local")]
+    pub(super) passphrase_file: Option<PathBuf>,
+    /// The DNS name or IP address at which owners and servers reach this host [default: its address and hostname].
     ///
     /// Another name replaces the first one. If the fleet already has an owner or a node, it is added instead.
-    #[arg(long, value_parser = parse_dns_name)]
-    name: Option<DnsName>,
+    #[arg(long, value_parser = parse_name)]
+    name: Option<EndpointName>,
     /// Move the root key and the recovery key into this directory, on a drive that you then keep offline.
     #[arg(long, value_name = "DIR")]
     root_key_to: Option<PathBuf>,
@@ -54,10 +62,12 @@ pub(crate) struct SetupArgs {
     pub(super) dry_run: bool,
 }
 
-fn parse_dns_name(text: &str) -> Result<DnsName, &'static str> {
+fn parse_name(text: &str) -> Result<EndpointName, &'static str> {
     match EndpointName::parse(&text.to_ascii_lowercase()) {
-        Ok(EndpointName::Dns(name)) => Ok(name),
-        _ => Err("use a DNS name such as controller.example.org: no address, no https:// and no port"),
+        Ok(EndpointName::Ip(address)) if address.is_unspecified() => Err("use an address that others can connect to"),
+        name => {
+            name.map_err(|_| "use a DNS name such as controller.example.org, or an IP address: no https:// and no port")
+        }
     }
 }
 
@@ -108,7 +118,7 @@ pub(super) fn plan_setup(args: &SetupArgs, settings_path: &Path) -> Result<(Site
         name,
         name_change,
         has_controller,
-        listen: controller.listen.unwrap_or_else(|| (Ipv6Addr::UNSPECIFIED, 8443).into()),
+        listen: controller.listen.unwrap_or_else(|| (Ipv6Addr::UNSPECIFIED, DEFAULT_PORT).into()),
         root_file: controller.root_file.unwrap_or_else(|| settings_path.with_file_name("root.pem")),
     };
     if !host.has_fleet() {
@@ -140,6 +150,9 @@ pub(super) fn plan_setup(args: &SetupArgs, settings_path: &Path) -> Result<(Site
     steps.push(SetupStep::Start(WORKER));
     steps.extend(has_controller.then_some(SetupStep::Await));
     steps.extend(plan_first_backup(&host));
+    // One that was set up before, perhaps on another host, is the operator's.
+    let has_connector = !host.has_fleet() && has_controller && run_program(CONNECTOR, &[&"--version"]).is_ok();
+    steps.extend(has_connector.then_some(SetupStep::StartConnector));
     Ok((host, steps))
 }
 
@@ -248,12 +261,14 @@ fn plan_worker_settings(
     args: &SetupArgs,
     path: &Path,
     steps: &mut Vec<SetupStep>,
-) -> Result<(Settings, DnsName, Option<NameChange>), Exit> {
-    let no_name = || Exit::usage("--name is required: the DNS name at which owners and servers reach this host");
+) -> Result<(Settings, EndpointName, Option<NameChange>), Exit> {
+    let no_name = || Exit::usage("--name is required: the name or address at which owners and servers reach this host");
     let text = match read_if_exists(path)? {
         Some(text) => text,
         None => {
-            let mut text = default_settings_text(&[args.name.as_ref().ok_or_else(no_name)?.to_string()]);
+            let names =
+                args.name.as_ref().map_or_else(|| propose_names(args.local), |name| Ok(vec![name.to_string()]))?;
+            let mut text = default_settings_text(&names);
             if let Some(uid) = args.controller_uid {
                 text = replace_lines_starting_with(&text, "#controller-user =", &format!("controller-user = {uid}"));
             }
@@ -262,11 +277,14 @@ fn plan_worker_settings(
         }
     };
     let mut settings = Settings::parse(&text).map_err(Exit::config)?;
-    let names: Vec<_> = settings.endpoint_names.iter().filter_map(|name| parse_dns_name(name).ok()).collect();
+    let names: Vec<_> = settings.endpoint_names.iter().filter_map(|name| parse_name(name).ok()).collect();
     let name = args.name.as_ref().or_else(|| names.first()).ok_or_else(no_name)?;
     let mut name_change = None;
     if !names.contains(name) {
         let is_in_use = settings.state_dir.join("ca").exists() && is_fleet_in_use(path)?;
+        if is_in_use {
+            refuse_name_of_node(path, name)?;
+        }
         let change = NameChange::new(&settings.endpoint_names, name, is_in_use);
         settings.endpoint_names.clone_from(&change.new);
         name_change = Some(change);

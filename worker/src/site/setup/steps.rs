@@ -5,7 +5,6 @@ use std::fmt;
 use std::net::Ipv4Addr;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::process::Output;
 use std::time::Duration;
 
 use lucia_daemon::dial::{ConnectError, Dialer};
@@ -16,13 +15,14 @@ use rustls::pki_types::ServerName;
 use tokio::time::{Instant, sleep};
 
 use super::host::{ROOT_KEY, SiteHost, open_or_create_dir};
+use super::local::LocalOwner;
 use super::names::set_value;
+use super::programs::{program_output, run_program, run_program_with_input};
 use super::root_key::{move_recovery_key, move_root_key, protect_root_key, read_copies};
 use crate::backup::recovery_key;
 use crate::command::user::settings_dir;
 use crate::config::Config;
-use crate::program::Program;
-use crate::site::services::{CONTROLLER, WORKER};
+use crate::site::services::{CONNECTOR, CONTROLLER, WORKER};
 
 const CONTROLLER_TMPFILES: &str = include_str!("../../../../systemd/lucia-controller.tmpfiles");
 const READY_WITHIN: Duration = Duration::from_secs(45);
@@ -45,6 +45,9 @@ pub(super) enum SetupStep {
     Start(&'static str),
     Await,
     BackUp,
+    StartConnector,
+    LogIn(LocalOwner),
+    Join(LocalOwner),
 }
 
 impl fmt::Display for SetupStep {
@@ -62,6 +65,9 @@ impl fmt::Display for SetupStep {
                 write!(f, "Move the recovery key to {}", dir.join(recovery_key::FILE).display())
             }
             Self::BackUp => f.write_str("Make the first backup"),
+            Self::StartConnector => write!(f, "Set up and start {CONNECTOR}, which sends alerts"),
+            Self::LogIn(owner) => write!(f, "Make {} an owner, with a key in their home directory", owner.name),
+            Self::Join(_) => f.write_str("Make this host a node"),
             Self::ProtectRootKey => f.write_str("Move the root key to a directory that only root can open"),
             Self::Check(_, path) => write!(f, "Check {}", path.display()),
             Self::Stop(unit) => write!(f, "Stop {unit}, so that it reads its changed settings"),
@@ -90,6 +96,9 @@ impl SetupStep {
             }
             Self::MoveRecoveryKey(dir) => move_recovery_key(settings_dir(&host.settings), dir),
             Self::BackUp => run_program(WORKER, &[&"backup", &"now", &"--if-due", &"--config", &host.settings]),
+            Self::StartConnector => run_program(CONNECTOR, &[&"setup"]),
+            Self::LogIn(owner) => owner.log_in(host),
+            Self::Join(owner) => owner.add_this_host(host),
             Self::ProtectRootKey => protect_root_key(&host.config.state_dir).map(drop),
             Self::Check(program, path) => run_program(program, &[&"check-config", path]),
             Self::Stop(unit) => run_program("systemctl", &[&"stop", unit]),
@@ -101,29 +110,6 @@ impl SetupStep {
             }
         }
     }
-}
-
-/// Runs a program; its output is shown only if it fails.
-pub(super) fn run_program(program: &str, args: &[&dyn AsRef<OsStr>]) -> Result<(), Exit> {
-    run_program_with_input(program, args, "")
-}
-
-fn prepare_program(name: &str, args: &[&dyn AsRef<OsStr>]) -> Result<Program, Exit> {
-    let mut program = Program::new(if name == WORKER { std::env::current_exe()? } else { name.into() });
-    program.command.args(args);
-    Ok(program)
-}
-
-/// Runs a program, and returns its output even if it fails.
-pub(super) fn program_output(program: &str, args: &[&dyn AsRef<OsStr>]) -> Result<Output, Exit> {
-    prepare_program(program, args)?
-        .command
-        .output()
-        .map_err(|error| Exit::failed(format!("cannot run {program}: {error}")))
-}
-
-fn run_program_with_input(program: &str, args: &[&dyn AsRef<OsStr>], input: &str) -> Result<(), Exit> {
-    Ok(prepare_program(program, args)?.write_input(|pipe| Ok(pipe.write_all(input.as_bytes())?)).map(drop)?)
 }
 
 /// Returns whether `unit` may be running with an older version of this file.

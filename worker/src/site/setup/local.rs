@@ -1,0 +1,152 @@
+//! `setup --local`: makes the user an owner, and this host a node.
+//!
+//! It runs the commands that people would, and carries each fingerprint from one to the other. The owner key is made by
+//! luciactl under the user's own account, so neither it nor its passphrase passes through this process.
+
+use std::io::{BufRead as _, BufReader};
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+
+use lucia_daemon::exit::Exit;
+use lucia_proto::base::names::Hostname;
+use lucia_proto::node::prepared_join::PreparedJoin;
+use lucia_proto::owners::owner::OwnerName;
+use lucia_proto::pki::controller_url::ControllerUrl;
+use lucia_proto::pki::key::Fingerprint;
+use lucia_proto::register::ReservedNames;
+use nix::unistd::{Uid, User};
+use serde_json::Value;
+
+use super::host::SiteHost;
+use super::programs::run_program;
+use crate::command::console::{print, to_failure};
+use crate::program::Program;
+use crate::site::services::{WORKER, controller_urls};
+
+const AGENT: &str = "lucia-node-agent";
+const LUCIACTL: &str = "luciactl";
+/// What luciactl needs of root's environment. The rest describes root, not the user.
+const KEPT_VARIABLES: [&str; 4] = ["PATH", "TERM", "NO_COLOR", "LANG"];
+
+/// The user who becomes an owner.
+#[derive(Clone)]
+pub(super) struct LocalOwner {
+    user: User,
+    pub(super) name: OwnerName,
+    passphrase_file: Option<PathBuf>,
+}
+
+impl LocalOwner {
+    /// Checks what `--local` needs, and changes nothing.
+    pub(super) fn find(passphrase_file: Option<&Path>) -> Result<Self, Exit> {
+        if let Some(missing) = [LUCIACTL, AGENT].into_iter().find(|name| run_program(name, &[&"--version"]).is_err()) {
+            return Err(Exit::failed(format!("--local needs {missing}. Run: apt install lucia")));
+        }
+        if passphrase_file.is_none() && std::fs::File::open("/dev/tty").is_err() {
+            return Err(Exit::usage(
+                "--local asks for a passphrase. Run it on a terminal, or add --passphrase-file FILE",
+            ));
+        }
+        let uid = std::env::var_os("SUDO_UID").and_then(|uid| uid.to_str()?.parse().ok()).unwrap_or(0);
+        let user = User::from_uid(Uid::from_raw(uid))?.filter(|user| user.dir.is_dir());
+        let user = user.ok_or_else(|| Exit::failed(format!("user {uid} has no home directory for an owner key")))?;
+        // An account from a directory may be named alice@example.org.
+        let name = user.name.to_lowercase().split('@').next().and_then(|name| name.parse().ok());
+        let name = name.map_or_else(|| "admin".parse().map_err(|_| Exit::failed("no name for the owner")), Ok)?;
+        Ok(Self { user, name, passphrase_file: passphrase_file.map(std::path::absolute).transpose()? })
+    }
+
+    pub(super) fn account(&self) -> &str {
+        &self.user.name
+    }
+
+    fn luciactl(&self, arguments: &[&str]) -> Program {
+        let (mut program, User { uid, gid, dir, name, .. }) = (Program::new(LUCIACTL), &self.user);
+        let kept = std::env::vars_os().filter(|(key, _)| KEPT_VARIABLES.iter().any(|kept| key == kept));
+        let runtime_dir = Some(PathBuf::from(format!("/run/user/{uid}"))).filter(|dir| dir.is_dir());
+        let command = program.command.uid(uid.as_raw()).gid(gid.as_raw()).current_dir("/").env_clear().envs(kept);
+        command.env("HOME", dir).env("USER", name).envs(runtime_dir.map(|dir| ("XDG_RUNTIME_DIR", dir)));
+        command.args(self.passphrase_file.iter().flat_map(|file| [Path::new("--passphrase-file"), file]));
+        command.args(arguments);
+        program
+    }
+
+    /// Creates the owner key, or takes the one of an earlier run, and approves it.
+    pub(super) fn log_in(&self, host: &SiteHost) -> Result<(), Exit> {
+        let (root, contexts) = (
+            host.read_root_certificate()?.sha256().to_string(),
+            self.luciactl(&["--json", "account", "context", "list"]),
+        );
+        let contexts: Value = serde_json::from_str(&contexts.run()?)?;
+        let is_in_use = |url: &&ControllerUrl| {
+            let entries = contexts.get("contexts").and_then(Value::as_object).into_iter().flat_map(|all| all.values());
+            entries.filter_map(|entry| entry.get("controller")?.as_str()).any(|known| known == url.to_string())
+        };
+        let urls = controller_urls(&host.settings, &host.config);
+        let url = urls.iter().find(is_in_use).cloned().unwrap_or_else(|| host.url()).to_string();
+        let login = self.luciactl(&["--json", "login", &url, "--name", self.name.as_str(), "--root-sha256", &root]);
+        // It shows its fingerprint, and ends once that is in the roster.
+        Ok(login.read_output(|output| {
+            let mut line = String::new();
+            BufReader::new(output).read_line(&mut line)?;
+            let key: Fingerprint = serde_json::from_value(serde_json::from_str::<Value>(&line)?["fingerprint"].take())?;
+            let (code, key) = (key.verification_code().to_string(), key.to_string());
+            run_program(WORKER, &[&"owner", &"approve", &code, &"--fingerprint", &key]).map_err(to_failure)
+        })?)
+    }
+
+    /// Joins this host, unless it is a node.
+    pub(super) fn add_this_host(&self, host: &SiteHost) -> Result<(), Exit> {
+        let (url, root) = (format!("https://{}", host.url().authority()), host.read_root_certificate()?.sha256());
+        let hostname = nix::unistd::gethostname()?.to_string_lossy().to_lowercase();
+        let name = node_name(&hostname, &host.config.reserved);
+        let name =
+            name.ok_or_else(|| Exit::failed("worker.toml denies each name that this host could have as a node"))?;
+        let join = |options: &[&str]| {
+            let mut agent = Program::new(AGENT);
+            agent
+                .command
+                .args(["join", &url, "--root-sha256", &root.to_string(), "--name", name.as_str()])
+                .args(options);
+            agent
+        };
+        let prepared = serde_json::from_str(join(&["--prepare"]).run()?.lines().last().unwrap_or_default())?;
+        let PreparedJoin::Machine { fingerprint, .. } = prepared else { return Ok(()) };
+        let (code, key) = (fingerprint.verification_code().to_string(), fingerprint.to_string());
+        let arguments = ["machines", "approve", &code, "--fingerprint", &key, "--hostname", name.as_str()];
+        let approval = self.luciactl(&[&arguments[..], &["--wait", "--minutes", "1", "--yes"]].concat());
+        // If the approval fails, this ends join.
+        Ok(join(&["--timeout", "90"]).write_input(|_| approval.run().map(drop)).map(drop)?)
+    }
+
+    pub(super) fn list_nodes(&self) -> Result<(), Exit> {
+        let mut list = self.luciactl(&["nodes"]);
+        print("\n");
+        list.command.stdout(Stdio::inherit());
+        Ok(list.run().map(drop)?)
+    }
+}
+
+/// The hostname is usually a name of the site, which no node may have.
+fn node_name(hostname: &str, reserved: &ReservedNames) -> Option<Hostname> {
+    let label = hostname.split('.').next().unwrap_or_default();
+    let names = [label.to_owned(), format!("{label}-host"), "site-host".to_owned()];
+    names.iter().filter_map(|name| name.parse().ok()).find(|name| !reserved.refuses_new(name))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::names::reserved_names;
+
+    #[test]
+    fn node_is_named_after_the_host_unless_the_site_is() {
+        let reserved = reserved_names(&[], &["srv.example.org".parse().unwrap()], &[], false).unwrap();
+        for (hostname, name) in
+            [("web.example.org", "web"), ("srv", "srv-host"), ("controller", "site-host"), ("1_odd", "site-host")]
+        {
+            assert_eq!(node_name(hostname, &reserved).unwrap().as_str(), name);
+        }
+    }
+}
