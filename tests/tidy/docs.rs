@@ -100,8 +100,6 @@ fn guides_are_indexed_and_pictures_are_used_and_small() {
         if name.starts_with("pictures/") {
             assert!(all.iter().any(|link| link.ends_with(name)), "no document shows {path}");
             bytes += tree::root().join(&path).metadata().expect("a picture").len();
-        } else if name.starts_with("threats/") {
-            assert!(links("THREATS.md").contains(&path), "THREATS.md does not list {path}");
         } else if name.ends_with(".md") && name != "README.md" {
             assert!(index.iter().any(|link| link == name), "docs/README.md does not list {name}");
         }
