@@ -186,6 +186,51 @@ fn limit_table() -> String {
     format!("{}\n{}", table(["what", "at most"], sizes.into_iter().chain([rate])), table(["what", "time"], times))
 }
 
+fn format_size(bytes: usize) -> String {
+    if bytes >= 1 << 20 { format!("{} MiB", bytes >> 20) } else { format!("{} KiB", bytes >> 10) }
+}
+
+/// The limits that an admin can meet.
+fn admin_limit_table() -> String {
+    let seconds = |count: u32| format_duration(Duration::from_secs(count.into()));
+    let rows = [
+        ("Machines and nodes of a site; `limits.devices` is lower by default", limits::MACHINES_MAX.to_string()),
+        ("Nodes in a fleet's lifetime, including removed ones", limits::REGISTER_NODES_MAX.to_string()),
+        ("Machines from one address that wait for approval", limits::DISCOVERED_PER_SOURCE_MAX.to_string()),
+        ("Active join tokens", limits::JOIN_TOKENS_MAX.to_string()),
+        ("Uses of a join token", limits::JOIN_TOKEN_USES_MAX.to_string()),
+        ("Lifetime of a join token", format_duration(limits::JOIN_TOKEN_LIFETIME_MAX)),
+        ("Lifetime of a node's certificate", format_duration(limits::LEAF_LIFETIME)),
+        ("Owners and viewers", limits::OWNERS_MAX.to_string()),
+        ("Keys of one person", limits::OWNER_KEYS_MAX.to_string()),
+        ("Passkeys of one person, for signing in", limits::PASSKEYS_PER_OWNER_MAX.to_string()),
+        ("API tokens of one owner", limits::TOKENS_PER_OWNER_MAX.to_string()),
+        ("Lifetime of an API token", format_duration(limits::TOKEN_LIFETIME_MAX)),
+        ("Calls per second with one API token", limits::TOKEN_CALLS_PER_SECOND.to_string()),
+        ("A session on the page", format_duration(limits::SESSION_LIFETIME)),
+        ("A session on the page that is not used", format_duration(limits::SESSION_IDLE)),
+        ("Nodes in one order; `luciactl` splits larger jobs", limits::ORDER_NODES_MAX.to_string()),
+        ("Lifetime of an order, except for SSH keys and stacks", format_duration(limits::ORDER_LIFETIME_MAX)),
+        ("Orders in the controller's list", limits::DRAFTS_MAX.to_string()),
+        ("Size of a script", format_size(limits::SCRIPT_FILE_MAX)),
+        ("Size of a script that is saved, or typed on the page", format_size(limits::SCRIPT_MAX)),
+        ("A script's `--timeout`", seconds(limits::SCRIPT_SECONDS_ALLOWED)),
+        ("The same, if the node's `max-timeout` allows it", seconds(limits::SCRIPT_SECONDS_MAX)),
+        ("A script's memory, without `--memory`", format!("{} MiB", limits::SCRIPT_MEMORY_DEFAULT_MIB)),
+        ("Scripts that run at once on a node", limits::SCRIPTS_AT_ONCE.to_string()),
+        ("Output in a result, from its start and again from its end", format_size(limits::OUTPUT_PART_MAX)),
+        ("Output of one script that its node stores", format_size(limits::WHOLE_OUTPUT_MAX)),
+        ("Stacks on a node", limits::STACKS_PER_NODE_MAX.to_string()),
+        ("Size of a stack's files", format_size(limits::STACK_BYTES_MAX)),
+        ("Files in a stack", limits::STACK_FILES_MAX.to_string()),
+        ("Directories in a stack", limits::STACK_DIRECTORIES_MAX.to_string()),
+        ("Revisions of a stack that a node keeps", limits::STACK_REVISIONS_MAX.to_string()),
+        ("A stack's `--timeout`", seconds(*limits::STACK_TIMEOUT_SECONDS.end())),
+        ("Time to download a stack or an agent", format_duration(limits::DOWNLOAD_TIME_MAX)),
+    ];
+    table(["What", "At most"], rows.map(|(what, most)| [what.to_owned(), most]))
+}
+
 fn render_block(name: &str) -> String {
     match name.split_once(' ').unwrap_or((name, "")) {
         ("vector", file) => vector(file),
@@ -194,6 +239,7 @@ fn render_block(name: &str) -> String {
         ("calls", "") => calls_table(),
         ("codes", "") => codes_table(),
         ("limits", "") => limit_table(),
+        ("admin-limits", "") => admin_limit_table(),
         ("cures", "") => hints_table(),
         ("order-cures", "") => order_hints_table(),
         _ => panic!("no block is called `{name}`"),
@@ -228,6 +274,28 @@ fn the_protocol_has_the_current_calls_codes_limits_and_vectors() {
 #[test]
 fn troubleshooting_lists_every_code_with_its_hint() {
     assert_up_to_date("docs/troubleshooting.md");
+}
+
+#[test]
+fn exit_codes_are_those_in_each_programs_help() {
+    assert_up_to_date("docs/exit-codes.md");
+}
+
+#[test]
+fn the_page_of_limits_has_the_current_values() {
+    assert_up_to_date("docs/limits.md");
+}
+
+#[test]
+fn the_page_of_metrics_names_every_metric() {
+    let page = tree::read("docs/metrics.md");
+    for (file, before_name) in [("metrics.rs", "_metric("), ("metrics/nodes.rs", ": Family =")] {
+        let source = tree::read(&format!("controller/src/{file}"));
+        let starts = source.split(before_name).skip(1).map(|rest| rest.trim_start().trim_start_matches('('));
+        let names: Vec<_> = starts.filter_map(|rest| rest.strip_prefix('"')?.split('"').next()).collect();
+        let missing: Vec<_> = names.iter().filter(|name| !page.contains(&format!("`{name}`"))).collect();
+        assert!(names.len() > 20 && missing.is_empty(), "of {names:?}, docs/metrics.md lacks {missing:?}");
+    }
 }
 
 /// lintian checks this only in source packages, which we do not build.

@@ -12,6 +12,7 @@ mod common;
 mod fixture;
 mod fleet;
 mod readme;
+mod reference;
 mod saved_fleet;
 mod setup;
 mod units;

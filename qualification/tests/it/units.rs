@@ -79,7 +79,7 @@ fn controller_binds_only_its_configured_ports() {
     let of = |key: &str| text.lines().filter_map(|line| line.strip_prefix(key)).collect::<Vec<_>>();
     assert_eq!(of("SocketBindDeny="), ["any"]);
     let settings = fs::read_to_string(workspace().join("controller/controller.toml")).unwrap();
-    let docs = fs::read_to_string(workspace().join("docs/operation.md")).unwrap();
+    let docs = fs::read_to_string(workspace().join("docs/metrics.md")).unwrap();
     let port = |text: &str, after: &str| {
         let rest = text.split(after).nth(1).unwrap();
         rest.chars().take_while(char::is_ascii_digit).collect::<String>()

@@ -274,7 +274,7 @@ fn setup_configures_the_worker_for_a_remote_controller() {
     host.stop().unwrap();
 }
 
-/// Runs the commands that docs/operation.md suggests on the host when something is waiting.
+/// Runs the commands that docs/troubleshooting.md suggests on the host when something is waiting.
 #[track_caller]
 fn check_troubleshooting_commands(host: &Node) {
     sh(host, "runuser -u lucia-worker -- lucia-enrollment-worker status");

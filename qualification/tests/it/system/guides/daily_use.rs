@@ -68,7 +68,7 @@ fn run_scripts(_: &Lab, fleet: &mut Quickstart) {
     let alice = owner(fleet);
     alice.run("echo uptime | tee cleanup.sh vacuum.sh disk-usage.sh check.sh");
     block("scripts.md#choose-nodes-by-label").run(alice);
-    block("scripts.md#choose-nodes-by-label/2").run(alice);
+    block("upgrade.md#sign-your-labels").run(alice);
     let code = last_code(&block("scripts.md#run-a-script").with("db-1", "web-1").run(alice));
     block("scripts.md#get-the-result-later").with(CODE, &code).run(alice);
     alice.run("grep 'load average' output.txt");

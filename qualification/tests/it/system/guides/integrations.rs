@@ -123,9 +123,9 @@ fn certify_the_page(_: &Lab, fleet: &mut Quickstart) {
     let site = &fleet.site;
     let name = "-subj /CN=page -addext subjectAltName=DNS:lucia.example.org";
     root(site).run(&format!("openssl req -x509 -newkey rsa:2048 -noenc -keyout privkey.pem -out fullchain.pem {name}"));
-    block("owners.md#give-the-page-its-own-certificate").run(root(site));
+    block("page.md#give-the-page-its-own-certificate").run(root(site));
     let settings =
-        ok(block_text("owners.md#give-the-page-its-own-certificate/2")) + &sh(site, "cat /etc/lucia/controller.toml");
+        ok(block_text("page.md#give-the-page-its-own-certificate/2")) + &sh(site, "cat /etc/lucia/controller.toml");
     fs::write(site.root().join("etc/lucia/controller.toml"), settings).unwrap();
     sh(site, "echo 10.73.0.11 lucia.example.org >>/etc/hosts; systemctl restart lucia-controller");
     eventually(site, "curl -fsS --cacert /root/fullchain.pem https://lucia.example.org:8443/sign-in");

@@ -48,10 +48,10 @@ pub(crate) fn require_two_owners(_: &Lab, fleet: &mut Quickstart) {
 }
 
 pub(crate) fn use_sessions(_: &Lab, fleet: &mut Quickstart) {
-    block("owners.md#read-without-typing-your-passphrase").run(owner(fleet));
-    block("owners.md#type-your-passphrase-less-often").run(owner(fleet));
+    block("luciactl.md#read-without-typing-your-passphrase").run(owner(fleet));
+    block("luciactl.md#type-your-passphrase-less-often").run(owner(fleet));
     assert!(!owner(fleet).run("luciactl logs web-1 nginx").contains("assphrase"));
-    block("owners.md#read-without-typing-your-passphrase/2").run(owner(fleet));
+    block("luciactl.md#read-without-typing-your-passphrase/2").run(owner(fleet));
 }
 
 /// Writes what the page makes of a new passkey to a file.
@@ -67,21 +67,21 @@ pub(crate) fn use_tokens_and_passkeys(_: &Lab, fleet: &mut Quickstart) {
     lend_program(&fleet.laptop, "openssl");
     fs::copy(fleet.site.root().join("etc/lucia/root.pem"), fleet.laptop.root().join("home/alice/root.pem")).unwrap();
 
-    let mut tokens = block("owners.md#give-a-program-read-access");
+    let mut tokens = block("integrations.md#give-a-program-read-access");
     let shown = tokens.run_next(alice);
     let token = shown.split_whitespace().find(|word| word.starts_with("t1.")).unwrap();
     alice.run(&format!("echo 'Authorization: Bearer {token}' >header"));
-    assert!(block("owners.md#give-a-program-read-access/2").run(alice).contains("web-1"));
+    assert!(block("integrations.md#give-a-program-read-access/2").run(alice).contains("web-1"));
     tokens.run(alice);
 
     create_passkey(alice, "sign-in.json");
     let as_page = format!("curl --fail-with-body --cacert root.pem -H 'Origin: {URL}' --json");
     let code = last_code(&alice.run(&format!("{as_page} @sign-in.json {URL}/api/host/passkeys")));
-    block("owners.md#sign-in-to-the-web-page").with(CODE, &code).run(alice);
-    block("owners.md#sign-in-to-the-web-page/2").with(CODE, &code).run(alice);
+    block("page.md#sign-in-to-the-web-page").with(CODE, &code).run(alice);
+    block("page.md#sign-in-to-the-web-page/2").with(CODE, &code).run(alice);
 
     create_passkey(alice, "orders.json");
-    let mut signing = block("orders.md#sign-orders-on-the-page").with("orders -", "orders - <orders.json");
+    let mut signing = block("page.md#sign-orders-on-the-page").with("orders -", "orders - <orders.json");
     signing.run_next(site);
     let shown = signing.run_next(alice);
     let fingerprint = shown.split_whitespace().next_back().unwrap();
@@ -96,7 +96,8 @@ pub(crate) fn use_an_ssh_agent(_: &Lab, fleet: &mut Quickstart) {
     let alice = owner(fleet);
     // In place of a desktop's dialog: no passphrase, and yes to each signature.
     alice.run("echo 'export SSH_ASKPASS=/bin/true SSH_ASKPASS_REQUIRE=force' >>.profile");
-    let mut login = block("owners.md#keep-your-key-in-an-ssh-agent").with("HEX", &fleet.root_sha256).start_next(alice);
+    let mut login =
+        block("luciactl.md#keep-your-key-in-an-ssh-agent").with("HEX", &fleet.root_sha256).start_next(alice);
     ok(login.read_until("Now using context"));
     let (code, fingerprint) = read_code_and_fingerprint(&mut login);
     finish(login, &[]);
@@ -117,7 +118,7 @@ pub(crate) fn replace_and_remove_keys(_: &Lab, fleet: &mut Quickstart) {
         openssl pkcs8 -topk8 -scrypt -in owner.key -out other -passin 'pass:{PASSPHRASE}' -passout pass:forgotten
         mv other owner.key"
     ));
-    let (login, code, fingerprint) = start_login(fleet, block("owners.md#replace-a-lost-key-or-passphrase"), alice);
+    let (login, code, fingerprint) = start_login(fleet, block("loss.md#replace-an-owners-key/2"), alice);
     approve_further_key(fleet, &code, &fingerprint);
     finish(login, &[]);
 

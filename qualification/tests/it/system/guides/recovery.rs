@@ -95,7 +95,7 @@ fn run_the_timers(fleet: &Quickstart) {
     );
     site.run("mkdir -p /media/usb; mount -t tmpfs -o mode=755 usb /media/usb");
     site.run("lucia-enrollment-worker setup --root-key-to /media/usb/lucia");
-    block("operation.md#renew-the-issuing-ca").run(site);
+    block("ca.md#renew-the-issuing-ca").run(site);
 }
 
 fn rekey_and_join(fleet: &Quickstart, server: &str) {
@@ -160,7 +160,7 @@ fn restore_only_the_worker(fleet: &Quickstart) {
     // That restore had no root key, so no new bundle may name the backup's worker key.
     let renew = format!("lucia-enrollment-worker ca renew {ROOT_KEY}");
     assert!(assert_exit(1, &fleet.site, &renew).contains("retire-key"));
-    block("operation.md#replace-a-stolen-worker-key").run(root(&fleet.site));
+    block("ca.md#replace-a-stolen-worker-key").run(root(&fleet.site));
     root(&fleet.site).run(&renew);
 }
 
@@ -196,8 +196,8 @@ fn replace_the_only_owners_key(fleet: &Quickstart) {
     let (site, new_laptop) = (root(&fleet.site), Shell(&fleet.laptop, "dana"));
     let old = sh(&fleet.site, "lucia-enrollment-worker owner list --json | grep -oE '[0-9a-f]{64}' | head -n 1");
     sh(&fleet.laptop, "useradd -m dana");
-    let (login, code, fingerprint) = start_login(fleet, block("loss.md#replace-the-only-owners-key"), new_laptop);
-    let mut commands = block("loss.md#replace-the-only-owners-key/2")
+    let (login, code, fingerprint) = start_login(fleet, block("loss.md#replace-an-owners-key"), new_laptop);
+    let mut commands = block("loss.md#replace-an-owners-key/3")
         .with("OLD-HEX", old.trim())
         .with(CODE, &code)
         .with("HEX", &fingerprint);
@@ -206,7 +206,7 @@ fn replace_the_only_owners_key(fleet: &Quickstart) {
     finish(commands.start_next(site), &[("to revoke the key: ", "alice")]);
     finish(login, &[]);
     make_owner_keys_cheap_to_unlock(fleet);
-    block("loss.md#replace-the-only-owners-key/3").run(new_laptop);
+    block("loss.md#replace-an-owners-key/4").run(new_laptop);
     new_laptop.run("luciactl exec web-1 -c true --yes");
     assert!(owner(fleet).run("! luciactl exec web-1 -c true --yes").contains("not in the roster"));
 }

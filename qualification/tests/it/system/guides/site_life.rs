@@ -116,13 +116,13 @@ fn join_servers(_: &Lab, fleet: &mut Quickstart) {
 
 fn check_and_monitor(_: &Lab, fleet: &mut Quickstart) {
     let (alice, site, server) = (owner(fleet), &fleet.site, &fleet.servers["web-1"]);
-    let mut checks = block("operation.md#find-out-why-something-is-stuck");
+    let mut checks = block("troubleshooting.md#find-out-why-something-is-stuck");
     checks.run_next(alice);
     checks.follow_next(alice, "web-1");
     checks.run_next(root(server));
     checks.run(root(site));
 
-    add_settings(site, "/etc/lucia/controller.toml", "[metrics]", "operation.md#monitor-the-site");
+    add_settings(site, "/etc/lucia/controller.toml", "[metrics]", "metrics.md#monitor-the-site");
     sh(site, "systemctl restart lucia-controller");
     eventually(site, "lucia-controller health");
 }
@@ -133,7 +133,7 @@ fn join_again(fleet: &Quickstart) {
 }
 
 fn leave_and_join_again(_: &Lab, fleet: &mut Quickstart) {
-    block("join.md#leave-the-fleet").run(root(&fleet.servers["web-2"]));
+    block("removal.md#leave-the-fleet").run(root(&fleet.servers["web-2"]));
     join_again(fleet);
 }
 
@@ -193,11 +193,11 @@ fn resolve_clones(lab: &Lab, fleet: &mut Quickstart) {
     let (alice, site, server) = (owner(fleet), root(&fleet.site), &fleet.servers["web-1"]);
     let first = boot_clone(lab, fleet, "first-copy", 20);
     let instance = sh(server, "lucia-node-agent status | awk '$1 == \"instance\" {print $2}'");
-    let mut decisions = block("operation.md#resolve-a-cloned-node").with("ID", instance.trim());
+    let mut decisions = block("clones.md#resolve-a-cloned-node").with("ID", instance.trim());
     decisions.run_next(alice);
     eventually(&fleet.site, "luciactl nodes | grep 'web-1.*Online'");
 
-    let mut join = rekey_and_join(&first, block("operation.md#resolve-a-cloned-node/2").with("web-2", "web-3"));
+    let mut join = rekey_and_join(&first, block("clones.md#turn-a-copy-into-a-separate-node").with("web-2", "web-3"));
     let (code, fingerprint) = read_code_and_fingerprint(&mut join);
     ok(join.read_until("Waiting for an owner"));
     site.run(&format!("luciactl machines approve {code} --fingerprint {fingerprint} --hostname web-3"));
@@ -209,17 +209,17 @@ fn resolve_clones(lab: &Lab, fleet: &mut Quickstart) {
     let second = boot_clone(lab, fleet, "second-copy", 21);
     assert!(sh(&second, "! lucia-node-agent join 2>&1").contains("rekey"), "a copy cannot join with the same key");
     decisions.run(alice);
-    let mut join = rekey_and_join(server, block("operation.md#bring-back-a-server-that-was-removed-or-lost-its-key"));
+    let mut join = rekey_and_join(server, block("nodes.md#give-a-server-a-new-key"));
     let (code, fingerprint) = read_code_and_fingerprint(&mut join);
     ok(join.read_until("Waiting for an owner"));
-    let approve = block("operation.md#bring-back-a-server-that-was-removed-or-lost-its-key/2");
+    let approve = block("nodes.md#give-a-server-a-new-key/2");
     approve.with(CODE, &code).with("HEX", &fingerprint).run(alice);
     finish(join, &[]);
-    block("operation.md#bring-back-a-server-that-was-removed-or-lost-its-key/3").run(alice);
+    block("nodes.md#give-a-server-a-new-key/3").run(alice);
 }
 
 fn replace_the_workers_key(_: &Lab, fleet: &mut Quickstart) {
-    block("operation.md#replace-a-stolen-worker-key").run(root(&fleet.site));
+    block("ca.md#replace-a-stolen-worker-key").run(root(&fleet.site));
     let has_new_bundle = r#"grep -qr '"version": *1[0-9]' --include '*bundle-*' ."#;
     owner(fleet).run(&format!("until luciactl exec db-1 -c true --yes && {has_new_bundle}; do sleep 1; done"));
 }
@@ -227,7 +227,7 @@ fn replace_the_workers_key(_: &Lab, fleet: &mut Quickstart) {
 fn rename_a_server(_: &Lab, fleet: &mut Quickstart) {
     sh(&fleet.servers["web-2"], "echo web-4 >/etc/hostname && systemctl restart lucia-node-agent");
     eventually(&fleet.site, "luciactl nodes | grep web-4");
-    block("operation.md#rename-a-server").with("web-1 web-2", "web-2 web-4").run(owner(fleet));
+    block("nodes.md#rename-a-server").with("web-1 web-2", "web-2 web-4").run(owner(fleet));
     eventually(&fleet.servers["web-2"], "lucia-node-agent status | grep '^hostname *web-4'");
 }
 
@@ -283,7 +283,7 @@ fn create_a_fleet_for_step_ca(_: &Lab, fleet: &mut Quickstart) {
     let site = root(&fleet.site);
     lend_program(&fleet.site, "openssl");
     site.run(PREPARE_FOR_STEP_CA);
-    let mut create = block("operation.md#use-step-ca-as-the-ca");
+    let mut create = block("ca.md#use-step-ca-as-the-ca");
     finish(create.start_next(site), &[("root_ca_key:", "of-step-ca")]);
     create.run(site);
     site.run("cmp root_ca.crt /var/lib/lucia/worker/ca/root.pem");
