@@ -21,10 +21,8 @@ fn guide_for_agent_updates_works_as_written() {
         assert!(block("agent-updates.md#see-what-runs-where").run(alice).contains("999.0.1"));
 
         sh(server, &samples("shorten_trials 180"));
-        let verdicts = [
-            ("agent-updates.md#end-a-trial-by-hand/2", "999.0.1"),
-            ("agent-updates.md#end-a-trial-by-hand", "999.0.0"),
-        ];
+        let verdicts =
+            [("agent-updates.md#end-a-trial-early/2", "999.0.1"), ("agent-updates.md#end-a-trial-early", "999.0.0")];
         for (verdict, version) in verdicts {
             block("agent-updates.md#go-back-to-an-older-version").with("web-1", "web-1 --no-wait").run(alice);
             eventually(server, "lucia-node-agent status | grep '999.0.0 is on trial'");
