@@ -49,6 +49,7 @@ pub(crate) fn require_two_owners(_: &Lab, fleet: &mut Quickstart) {
 
 pub(crate) fn use_sessions(_: &Lab, fleet: &mut Quickstart) {
     block("luciactl.md#read-without-typing-your-passphrase").run(owner(fleet));
+    assert!(block("luciactl.md#see-what-you-can-do-now").run(owner(fleet)).contains("alice can"));
     block("luciactl.md#type-your-passphrase-less-often").run(owner(fleet));
     assert!(!owner(fleet).run("luciactl logs web-1 nginx").contains("assphrase"));
     block("luciactl.md#read-without-typing-your-passphrase/2").run(owner(fleet));
@@ -74,6 +75,7 @@ pub(crate) fn use_tokens_and_passkeys(_: &Lab, fleet: &mut Quickstart) {
     assert!(block("integrations.md#give-a-program-read-access/2").run(alice).contains("web-1"));
     tokens.run(alice);
 
+    assert!(block("page.md#open-the-page").run(alice).contains("/sign-in#link="));
     create_passkey(alice, "sign-in.json");
     let as_page = format!("curl --fail-with-body --cacert root.pem -H 'Origin: {URL}' --json");
     let code = last_code(&alice.run(&format!("{as_page} @sign-in.json {URL}/api/host/passkeys")));
