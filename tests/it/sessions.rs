@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use lucia_proto::orders::exchange::OrdersReport;
 use lucia_tests::hostile_controller::until;
 use lucia_tests::programs::{CONTROLLER_NAME, Running, Site, run};
 use lucia_tests::sim::{Dialer, SimNode};
@@ -256,7 +257,7 @@ async fn one_passphrase_lasts_until_the_key_is_locked() {
     let _running = desk.site.up().await.unwrap();
     desk.approve(&desk.with_key(&format!("{} --no-wait", desk.login_line())).unwrap());
     let dialer = Dialer::new(desk.site.address, CONTROLLER_NAME, &desk.site.root_pem().unwrap()).unwrap();
-    let mut names = Vec::new();
+    let (mut names, mut machines) = (Vec::new(), Vec::new());
     for number in [7, 8] {
         desk.with_key("machines open --minutes 5").unwrap();
         let mut machine = SimNode::connect(&dialer, number).await.unwrap();
@@ -274,6 +275,7 @@ async fn one_passphrase_lasts_until_the_key_is_locked() {
         assert_eq!(machine.heartbeat().await.unwrap().status, 200);
         until(|| desk.with_key(&format!("exec {name} --yes --no-wait -c true")).ok()).expect("its signed name");
         names.push(name.to_string());
+        machines.push(machine);
     }
     assert!(desk.needs_key("nodes"), "a passphrase from a file unlocks nothing");
 
@@ -297,6 +299,18 @@ async fn one_passphrase_lasts_until_the_key_is_locked() {
     let access = desk.json("account").unwrap();
     assert_eq!((access["role"].as_str(), access["key"]["state"].as_str()), (Some("owner"), Some("unlocked")));
 
+    // With this it reports today's features, so luciactl waits for it.
+    let machine = &mut machines[0];
+    machine.orders = Some(OrdersReport {
+        bundle_version: 1,
+        roster_version: 1,
+        freshness: None,
+        outcomes: Vec::new(),
+        states: None,
+    });
+    machine.reconnect().await.unwrap();
+    machine.forget_challenge();
+    assert_eq!(machine.heartbeat().await.unwrap().status, 200);
     // The key locks while a removal is followed, which waits 10 s for a report that a simulated node never sends.
     let mut locked_at = None;
     let followed = desk.watch_on_terminal(&format!("nodes remove {name}"), |screen| {

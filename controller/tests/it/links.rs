@@ -112,7 +112,7 @@ mod system {
 
     #[test]
     fn link_is_the_way_in_under_an_address() {
-        let ((site, world), axe) = (site_named("'unresolved', '127.0.0.1', '::1'"), load_axe());
+        let ((site, world), axe) = (site_named(&format!("'{NAME}', '127.0.0.1', '::1'")), load_axe());
         for host in ["127.0.0.1", "[::1]"] {
             let (browser, url) =
                 (Browser::with_address(host, site.address.port()), format!("https://{host}:{}", site.address.port()));

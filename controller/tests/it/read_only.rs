@@ -32,7 +32,8 @@ fn start(site: &Site, who: &TestOwner, key: &PrivateKey, scope: ReadScope) -> Ra
 pub(crate) fn start_session(site: &Site, who: &TestOwner, number: u8, scope: ReadScope) -> TestOwner {
     let session = TestOwner { id: who.id.clone(), ..TestOwner::new(who.name, number) };
     let view: ReadOnlyView = start(site, who, &session.key, scope).read();
-    assert_eq!((view.scope, view.expires_at.since(view.since)), (scope, Duration::from_secs(12 * 3600)));
+    let seconds = if scope == ReadScope::Following { 15 * 60 } else { 12 * 3600 };
+    assert_eq!((view.scope, view.expires_at.since(view.since)), (scope, Duration::from_secs(seconds)));
     session
 }
 
