@@ -8,9 +8,10 @@ BUILT = $(TARGET)$(CARGO_BUILD_TARGET:%=/%)
 QUALIFICATION = $(TARGET)/debug/lucia-qualification
 # There are no examples, but the option gives dependencies the features that they have in tests, so both share one build.
 BUILD_DEBUG = $(CARGO) build --workspace --bins --examples
+DEMO_PROGRAMS = lucia-controller lucia-enrollment-worker lucia-connector lucia-node-agent luciactl lucia-qualification
 DENY = PATH="$(CURDIR)/target/tools/bin:$$PATH" $(CARGO) deny
-# Packs relocations and folds identical functions, which saves every node disk and memory. Only the linker for amd64 can.
-SMALL_LINK = $(if $(filter x86_64%,$(or $(CARGO_BUILD_TARGET),$(shell uname -m))),-Clink-arg=-zpack-relative-relocs -Clink-arg=-Xlinker -Clink-arg=--icf=all)
+# Packs relocations, folds identical functions and drops unwind tables, which saves every node disk and memory. Only the linker for amd64 can.
+SMALL_LINK = $(if $(filter x86_64%,$(or $(CARGO_BUILD_TARGET),$(shell uname -m))),-Clink-arg=-zpack-relative-relocs -Clink-arg=-Xlinker -Clink-arg=--icf=all -Clink-arg=-T$(CURDIR)/debian/no-unwind-tables.ld)
 
 .PHONY: help setup demo test test-system soak qualify-setup qualify interop lint advisories build bench fuzz invert mutants lines install uninstall packages check-packages image macos check-version release check-release pictures
 
@@ -26,7 +27,7 @@ ifeq ($(SHOW),list)
 else
 	@$(if $(SHOW),qualification/scenes.sh "$(SHOW)")
 	@SHOW="$(SHOW)" tests/setup.sh demo $(if $(filter-out 0,$(ONCE)),once)
-	$(BUILD_DEBUG)
+	$(if $(SHOW),$(BUILD_DEBUG),$(BUILD_DEBUG:--bins=$(DEMO_PROGRAMS:%=--bin %)))
 	@$(QUALIFICATION) demo $(if $(SHOW),--show "$(SHOW)") $(if $(filter-out 0,$(ONCE)),--once)
 endif
 
@@ -64,7 +65,7 @@ interop: ## run Janus's example scripts for first contact against our machines: 
 lint: ## check formatting and dependencies, and run Clippy, rustdoc and shellcheck
 	@tests/setup.sh lint
 	$(CARGO) fmt --all --check
-	shellcheck qualification/*.sh tests/*.sh tests/*/*.sh docs/examples/*.sh systemd/run-provisioning-helper .ci/* debian/*.sh debian/*.p*inst debian/*.p*rm debian/add-repository debian/tests/site debian/tests/agent
+	shellcheck controller/ctl/src/ssh/*.sh qualification/*.sh tests/*.sh tests/*/*.sh docs/examples/*.sh systemd/run-provisioning-helper .ci/* debian/*.sh debian/*.p*inst debian/*.p*rm debian/add-repository debian/tests/site debian/tests/agent
 	$(DENY) check bans licenses sources
 	$(CARGO) clippy --workspace --all-targets -- -D warnings
 	$(CARGO) clippy --workspace --test bench --test store-release -- -D warnings
