@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# make check-packages CHECKS=arm64: runs the README's quick start with the arm64 packages, under qemu-user.
+# make check-packages CHECKS=arm64: sets up a site and a node with the arm64 packages, under qemu-user.
 # Only Lucia's programs and their libraries are arm64. The kernel, systemd and apt are this machine's architecture.
 # Usage: debian/arm64-check.sh WORK
 set -euo pipefail

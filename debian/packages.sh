@@ -70,6 +70,7 @@ from() {
   copy_source "$work"
   mkdir -p "$work/programs"
   for program in lucia-node-agent lucia-controller lucia-enrollment-worker luciactl lucia-connector lucia-node-contact lucia-node-provision; do
+    [ -e "$programs/$program" ] || continue
     strip -o "$work/programs/$program" "$programs/$program"
     # Another version has other bytes, and so another release id. A debug agent also reports it (agent/src/host/build.rs).
     [ -z "$version" ] || printf '\nlucia-test:%s:' "$version" >>"$work/programs/$program"

@@ -60,7 +60,7 @@ needs() { [[ " $parts " == *" $1 "* ]]; }
 
 # The recipe of the node's file system. After any change, the next `make setup` rebuilds it.
 # sssd comes as Debian installs it: without a configuration it does not start and nothing is degraded.
-PACKAGES=systemd,systemd-sysv,dbus,iproute2,procps,less,netbase,iputils-ping,libnss-myhostname,sssd-ldap,libnss-sss,libpam-sss,openssh-server,genisoimage,mtools,jq,openssl,age
+PACKAGES=systemd,systemd-sysv,dbus,iproute2,procps,less,netbase,iputils-ping,libnss-myhostname,sssd-ldap,libnss-sss,libpam-sss,openssh-server,sudo,genisoimage,mtools,jq,openssl,age
 recipe() {
   printf '%s\n' 2 "$SUITE" "$PACKAGES"
 }

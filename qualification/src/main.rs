@@ -11,6 +11,7 @@ use lucia_qualification::node::{Node, NodeSpec, check_node_support, node_root};
 use lucia_qualification::packages::{self, Suite};
 use lucia_qualification::qemu::fixture::{Fixture, NotAFixture};
 use lucia_qualification::qemu::{self, QualifyOptions};
+use lucia_qualification::quickstart::local::LocalStart;
 use lucia_qualification::quickstart::{Lab, Quickstart, QuickstartFigures};
 use lucia_qualification::run_as::RunAs;
 use lucia_qualification::supervisor::{BootPlan, become_init, supervise};
@@ -67,7 +68,7 @@ enum Verb {
         #[arg(long, value_name = "PROGRAM")]
         step_ca: Option<PathBuf>,
     },
-    /// Run the README's first block on bare Debian machines, and show how long it takes
+    /// Type the first block of docs/deployment.md on bare Debian machines, and show how long it takes
     Quickstart {
         /// The apt repository, such as target/packages [default: packages of the programs beside this one]
         #[arg(long)]
@@ -150,13 +151,16 @@ fn run(verb: Verb) -> Result<ExitCode, Failure> {
                 Some(Stage::Directory) => demo::demo(&Options { login: true, ..options })?,
                 None if no_quickstart => demo::demo(&options)?,
                 None => {
-                    quickstart(None, Suite::Trixie, DEMO_SERVERS, None)?;
+                    local_start()?;
                     Timeline::stdout().print_plain(
                         "\nPart 2: another fleet, with a machine that joins through the installer's steps, and the web page.\n",
                     );
                     demo::demo(&options)?;
                 }
             }
+            Timeline::stdout().print_plain(
+                "\nThe demo has succeeded. Next, try one feature with make demo SHOW=list, or your own servers with the README's quick start.",
+            );
         }
         Verb::Quickstart { repository, bookworm, servers } => {
             quickstart(repository, if bookworm { Suite::Bookworm } else { Suite::Trixie }, servers, None)?;
@@ -182,22 +186,36 @@ fn run(verb: Verb) -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn quickstart(repository: Option<PathBuf>, suite: Suite, servers: u8, scene: Option<Play>) -> Result<(), Failure> {
+fn in_a_lab<T>(
+    repository: Option<PathBuf>,
+    suite: Suite,
+    story: impl FnOnce(&Lab, &Timeline) -> std::io::Result<T>,
+) -> Result<T, Failure> {
     check_node_support()?;
     let (helper, screen) = (std::env::current_exe()?, Timeline::stdout());
-    screen.print_entry(
-        Actor::Demo,
-        &format!("Preparing packages and bare {suite:?} machines for the README's first block (about a minute)."),
-    );
+    screen.print_entry(Actor::Demo, &format!("Preparing packages and bare {suite:?} machines (about a minute)."));
     let repository = repository.map_or_else(|| packages::repository(&helper.with_file_name("")), Ok)?;
     let dir = workspace().join(format!("target/quickstart-{}", std::process::id()));
     let lab = Lab::new(&helper, &dir, &repository)?;
-    let figures = Quickstart::run(&lab, suite, servers, Some(&screen))
-        .and_then(|mut fleet| scene.map_or(Ok(()), |play| play(&lab, &mut fleet, &screen)).map(|()| fleet.figures));
+    let outcome = story(&lab, &screen);
     let _ = std::fs::remove_dir_all(dir);
+    Ok(outcome?)
+}
+
+fn local_start() -> Result<(), Failure> {
+    let total = in_a_lab(None, Suite::Trixie, |lab, screen| LocalStart::boot(lab, Suite::Trixie)?.type_readme(screen))?;
+    Timeline::stdout().print_plain(&format!("The README's quick start has made three nodes in {total:.1?}."));
+    Ok(())
+}
+
+fn quickstart(repository: Option<PathBuf>, suite: Suite, servers: u8, scene: Option<Play>) -> Result<(), Failure> {
+    let figures = in_a_lab(repository, suite, |lab, screen| {
+        let mut fleet = Quickstart::run(lab, suite, servers, Some(screen))?;
+        scene.map_or(Ok(()), |play| play(lab, &mut fleet, screen)).map(|()| fleet.figures)
+    });
     let QuickstartFigures { lines, setup, admission, total } = figures?;
     if scene.is_none() {
-        screen.print_plain(&format!(
+        Timeline::stdout().print_plain(&format!(
             "quickstart: {lines} lines in {total:.1?}; the site took {setup:.1?}, signature to managed {admission:.1?}"
         ));
     }

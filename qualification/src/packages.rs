@@ -119,7 +119,8 @@ fn cached_repository(programs: &Path, version: Option<&str>) -> io::Result<PathB
     lock.lock()?;
     let mut stamp = DefaultHasher::new();
     version.hash(&mut stamp);
-    for path in PACKAGES.map(|name| programs.join(name)).into_iter().chain(SOURCES.map(|name| workspace().join(name))) {
+    let built = PACKAGES.map(|name| programs.join(name)).into_iter().filter(|program| program.exists());
+    for path in built.chain(SOURCES.map(|name| workspace().join(name))) {
         hash_mtimes(&path, &mut stamp)?;
     }
     let out = cache.join(format!("{:016x}", stamp.finish()));

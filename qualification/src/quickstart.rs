@@ -1,83 +1,36 @@
-//! Types the first block of README.md on bare Debian machines: a site's host, an owner's computer, and servers.
+//! Types the first block of the guide that sets up a site without ssh, on bare Debian machines: a site's host, an owner's computer, and servers.
 //!
 //! Only `HEX` is filled in, and `sudo` is played by a root shell. The prompts that are answered: the owner's passphrase,
 //! the owner's fingerprint, each server's fingerprint, and `yes` to sign.
 
+mod lab;
+mod lines;
+pub mod local;
+
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::io;
 use std::time::{Duration, Instant};
-use std::{fs, io};
 
+pub use self::lab::Lab;
+pub(crate) use self::lines::abridged;
+use self::lines::{CONFIRM_PROMPT, OWNER};
+pub use self::lines::{PASSPHRASE, first_block};
 use crate::demo::timeline::{Actor, Timeline, now};
-use crate::network::Network;
-use crate::node::{Node, NodeSpec};
-use crate::packages::{self, Suite};
+use crate::node::Node;
+use crate::packages::Suite;
 use crate::terminal::Terminal;
-use crate::workspace;
 
-/// The controller's URL in the README.
+/// The controller's URL in the guide.
 pub const URL: &str = "https://controller.example.org:8443";
-const OWNER: &str = "alice";
-/// The passphrase of the owner's key.
-pub const PASSPHRASE: &str = "correct horse battery";
+/// The guide whose first block is typed.
+pub const GUIDE: &str = "docs/deployment.md";
 /// Shell functions that make an apt repository on a node.
 pub const SAMPLE_PACKAGES: &str = include_str!("../sample-packages.sh");
 /// Shell functions that make releases and packages of the agent.
 pub const SAMPLE_RELEASES: &str = include_str!("../sample-releases.sh");
 const FINGERPRINT_PROMPT: &str = "'s own screen (Enter to skip): ";
-const CONFIRM_PROMPT: &str = "Type yes to ";
 
-/// Boots bare machines on one network.
-#[derive(Debug)]
-pub struct Lab {
-    helper: PathBuf,
-    dir: PathBuf,
-    repository: PathBuf,
-    network: Network,
-}
-
-impl Lab {
-    /// Machines keep their files in `dir`, and see `repository` where the README says.
-    pub fn new(helper: &Path, dir: &Path, repository: &Path) -> io::Result<Self> {
-        let network = Network::start(helper).map_err(io::Error::other)?;
-        Ok(Self { helper: helper.into(), dir: dir.into(), repository: fs::canonicalize(repository)?, network })
-    }
-
-    /// Returns the machines' network.
-    pub const fn network(&self) -> &Network {
-        &self.network
-    }
-
-    /// Returns the directory of the machines' disks.
-    pub fn dir(&self) -> &Path {
-        &self.dir
-    }
-
-    /// Returns the repository that the machines see.
-    pub fn repository(&self) -> &Path {
-        &self.repository
-    }
-
-    /// A machine that resolves the controller's name to machine number 1.
-    pub fn spec(&self, name: &str, number: u8, suite: Suite) -> io::Result<NodeSpec> {
-        let (upper, network) = (self.dir.join(name), Some(self.network.plug(number)));
-        let etc = upper.join("root/etc");
-        fs::create_dir_all(&etc)?;
-        fs::write(etc.join("hostname"), format!("{name}\n"))?;
-        fs::write(etc.join("machine-id"), format!("{number:032x}\n"))?;
-        fs::write(etc.join("hosts"), "127.0.0.1 localhost\n10.73.0.11 controller.example.org\n")?;
-        let (helper, name) = (self.helper.clone(), name.to_owned());
-        let spec = NodeSpec { helper, name, lower: suite.root(), upper, extra_bind: Vec::new(), network, target: None };
-        packages::bare_spec(spec, suite, &self.repository)
-    }
-
-    /// Boots such a machine.
-    pub fn boot(&self, name: &str, number: u8, suite: Suite) -> io::Result<Node> {
-        Node::boot(self.spec(name, number, suite)?).map_err(io::Error::other)
-    }
-}
-
-/// The fleet that the README's lines made.
+/// The fleet that the guide's lines made.
 #[derive(Debug)]
 pub struct Quickstart {
     /// Runs the controller and the worker.
@@ -92,7 +45,7 @@ pub struct Quickstart {
     pub figures: QuickstartFigures,
 }
 
-/// What the README's lines took.
+/// What the guide's lines took.
 #[derive(Debug, Default)]
 pub struct QuickstartFigures {
     /// Shell lines, with a server's counted once.
@@ -105,35 +58,11 @@ pub struct QuickstartFigures {
     pub total: Duration,
 }
 
-/// Each line of a document's first block, and where the comment above it says to type it.
-pub fn first_block(document: &str) -> io::Result<Vec<(Actor, String)>> {
-    let text = fs::read_to_string(workspace().join(document))?;
-    let (mut lines, mut place) = (Vec::new(), None);
-    for line in text.split("```").nth(1).unwrap_or_default().lines().skip(1).filter(|line| !line.is_empty()) {
-        if line.starts_with('#') {
-            let places =
-                [("site's host", Actor::Operator), ("your computer", Actor::Person), ("each server", Actor::Node)];
-            place = places.into_iter().find(|(words, _)| line.contains(words)).map(|(_, who)| who);
-        } else {
-            lines.push((
-                place.ok_or_else(|| io::Error::other(format!("{document} names no machine for: {line}")))?,
-                line.to_owned(),
-            ));
-        }
-    }
-    Ok(lines)
-}
-
-/// A command's screen; of apt, only the command.
-pub(crate) fn abridged(screen: &str) -> &str {
-    screen.lines().next().filter(|line| line.starts_with("$ apt ") || line.starts_with("$ sh ")).unwrap_or(screen)
-}
-
 impl Quickstart {
     /// Boots the machines and types the lines. Each command appears on `screen` once it has ended.
     pub fn run(lab: &Lab, suite: Suite, servers: u8, screen: Option<&Timeline>) -> io::Result<Self> {
         let mut fleet = Self::boot(lab, suite, servers)?;
-        fleet.type_lines(first_block("README.md")?, screen).map(|()| fleet)
+        fleet.type_lines(first_block(GUIDE)?, screen).map(|()| fleet)
     }
 
     /// Boots the machines. Nothing of Lucia is on them, unless the lab has their disks from an earlier boot.
@@ -158,7 +87,7 @@ impl Quickstart {
         let show = |who, terminal: Terminal| {
             terminal.finish().map(|text| screen.map_or((), |screen| screen.print_entry(who, abridged(&text))))
         };
-        let out_of_order = || io::Error::other("the lines of README.md are out of order");
+        let out_of_order = || io::Error::other("the lines of the guide are out of order");
         let (start, mut login, mut approval) = (now(), None, None);
         for (who, line) in lines {
             self.figures.lines += 1;

@@ -71,6 +71,14 @@ impl Terminal {
         Ok(Self { child, input, output, read: screen.len(), screen, timeout: READ_TIMEOUT })
     }
 
+    /// Shows `line` as what was typed.
+    #[must_use]
+    pub fn titled(mut self, line: &str) -> Self {
+        self.screen = format!("$ {line}\n");
+        self.read = self.screen.len();
+        self
+    }
+
     /// Sets how long each read may take.
     #[must_use]
     pub const fn with_timeout(mut self, timeout: Duration) -> Self {

@@ -37,7 +37,7 @@ problems! {
     pub(crate) enum SshError {
         Start(error: io::Error) = "ssh_failed", FAILED, ["cannot run ssh: {error}"], ["It is in the package openssh-client."];
         Connect(to: Destination, messages: String) = "ssh_failed", UNAVAILABLE, ["ssh failed:\n{messages}"],
-            ["Make this work first, with your settings in ~/.ssh/config: ssh {to} true"];
+            ["Make this work first, with your settings in ~/.ssh/config:\n  ssh {to} true"];
         NoSudo(to: Destination) = "sudo_failed", FAILED, ["the account is not root, and sudo is not installed"],
             ["Install sudo there and add the account to the group sudo, or use root@{}.", to.host()];
         NeedsPassword = "sudo_failed", USAGE, ["sudo needs a password, and there is no terminal to ask on"],

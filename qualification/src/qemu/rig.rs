@@ -21,7 +21,7 @@ use crate::demo::timeline::now;
 use crate::node::Node;
 use crate::packages::Suite;
 use crate::program::Program;
-use crate::quickstart::{Lab, PASSPHRASE, Quickstart, URL, first_block};
+use crate::quickstart::{GUIDE, Lab, PASSPHRASE, Quickstart, URL, first_block};
 use crate::terminal::Terminal;
 
 /// The name of the node under test.
@@ -63,7 +63,7 @@ impl<'a> Rig<'a> {
         let (repository, mirrors) = (context.repository.clone(), context.fixture.join("mirrors"));
         let web = WebServer::start(lab.network(), WebRoots { repository, examples: dir.join("examples"), mirrors })?;
         let mut fleet = Quickstart::boot(&lab, Suite::Trixie, 0)?;
-        let lines = first_block("README.md")?.into_iter().take_while(|(_, line)| !line.contains("machines approve"));
+        let lines = first_block(GUIDE)?.into_iter().take_while(|(_, line)| !line.contains("machines approve"));
         fleet.type_lines(lines.collect(), None)?;
         fleet
             .laptop

@@ -41,6 +41,7 @@ pub(crate) fn boot_copy(lab: &Lab, suite: Suite, servers: u8) -> Quickstart {
 
 /// Leaves the machines shut down, and returns the root's SHA-256.
 fn type_the_readme(lab: &Lab, suite: Suite, servers: u8) -> String {
+    // This types "deployment.md#all-commands".
     let fleet = ok(Quickstart::run(lab, suite, servers, None));
     assert!(fleet.figures.lines <= 12);
     assert_eq!(sh(&fleet.site, "luciactl nodes").matches("Online").count(), usize::from(servers));

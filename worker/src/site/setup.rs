@@ -55,6 +55,8 @@ pub(crate) fn run(args: &SetupArgs, settings_path: &Path) -> VerbResult {
     let (host, mut steps) = plan::plan_setup(args, settings_path).map_err(unchanged)?;
     let is_import_outdated = host.has_fleet() && steps.iter().any(|step| matches!(step, SetupStep::WriteBrowserCa(_)));
     steps.extend(owner.iter().flat_map(|owner| [SetupStep::LogIn(owner.clone()), SetupStep::Join(owner.clone())]));
+    // So that the first backup has the owner and the node.
+    steps.sort_by_key(|step| matches!(step, SetupStep::BackUp));
     for (step, number) in steps.iter().zip(1..) {
         print(&format!("[{number}/{}] {step}\n", steps.len()));
         if !args.dry_run {

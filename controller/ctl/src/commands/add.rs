@@ -31,7 +31,7 @@ use self::hosts::{Host, collect_hosts};
 use self::package::AgentPackage;
 use self::server::Server;
 use super::approve::draft_admission;
-use super::expected::{Expected, ExpectedMachines, NOT_ASKED, approve_as_they_ask};
+use super::expected::{Expected, ExpectedMachines, NO_REQUEST, approve_as_they_ask};
 use super::labels::set_labels;
 use crate::client::OwnerIdentity;
 use crate::orders::{screen, sign};
@@ -53,9 +53,9 @@ problems! {
         SameKey(other: Destination) = "same_key", FAILED, ["it has the same key as {other}"],
             ["If it is a copy of that machine, run lucia-node-agent rekey on it. Otherwise list it once."];
         SameName(name: Hostname, other: Destination, to: Destination) = "name_unavailable", FAILED, ["{other} is named {name} too"],
-            ["Give it a name of its own: luciactl nodes add NAME={to}"];
+            ["Give it a name of its own:\n  luciactl nodes add NAME={to}"];
         Name(why: NameRefusal, to: Destination) = "name_unavailable", FAILED, ["{why}"],
-            ["To choose a name: luciactl nodes add NAME={to}\nTo replace a node, run lucia-node-agent join there and luciactl machines approve here."];
+            ["To choose a name:\n  luciactl nodes add NAME={to}\nTo replace a node, run lucia-node-agent join there and luciactl machines approve here."];
         Barred = "node_removed", FAILED, ["its key was removed from the fleet, or belongs to no node in the register"],
             ["Run lucia-node-agent leave on it, and add it again. It then needs another name, or luciactl machines approve."];
         SecondOwner = "job_pending", FAILED, ["its approval is signed, and needs a second owner"],
@@ -296,7 +296,7 @@ async fn join_all(
         let host = &candidate.server.host;
         match (result, candidate.new_key.and_then(|key| refused.remove(&key))) {
             (Ok(()), _) => joined.push(candidate),
-            (Err(_), Some(failure)) if failure.code() != NOT_ASKED => report.fail(host, failure),
+            (Err(_), Some(failure)) if failure.code() != NO_REQUEST => report.fail(host, failure),
             (Err(_), None) if needs_second_owner && candidate.new_key.is_some() => {
                 report.fail(host, AddError::SecondOwner)
             }

@@ -28,11 +28,11 @@ const POLL: Duration = Duration::from_millis(200);
 /// Short, since an interrupted command leaves the window open. It is opened again as needed.
 const WINDOW_MINUTES: u32 = 2;
 /// The code of a machine that was waited for in vain.
-pub(super) const NOT_ASKED: &str = "not_asked";
+pub(super) const NO_REQUEST: &str = "no_request";
 
 problems! {
     enum ExpectedError {
-        NeverAsked(name: Hostname) = NOT_ASKED, FAILED, ["{name} has not asked to join"], ["run lucia-node-agent why on it"];
+        NoRequest(name: Hostname) = NO_REQUEST, FAILED, ["{name} has not asked to join"], ["run lucia-node-agent why on it"];
         Rejected(code: VerificationCode) = "not_approved", FAILED, ["an owner has rejected this machine"],
             ["to undo that, run luciactl machines restore {code}"];
         Installer(code: VerificationCode) = "not_approved", FAILED, ["{code} runs an installer, which erases a disk"],
@@ -98,7 +98,7 @@ pub(super) async fn approve_as_they_ask(
     if own_window.is_some() && own_window == window {
         let _: Result<OnboardingView, _> = client.call(PeopleCall::CloseWindow, &"").await;
     }
-    failures.extend(waiting.into_iter().map(|(key, late)| (key, ExpectedError::NeverAsked(late.hostname).into())));
+    failures.extend(waiting.into_iter().map(|(key, late)| (key, ExpectedError::NoRequest(late.hostname).into())));
     Ok(failures)
 }
 

@@ -224,13 +224,10 @@ pub(super) async fn login(invocation: &Invocation, args: Login) -> Result<(), Fa
     if args.no_wait || args.ssh_agent.is_some() {
         return Ok(());
     }
-    if args.via.is_none() && !out.json {
+    if args.via.is_none() {
         print_note("Waiting for approval. Ctrl-C is safe: the request stays open.");
     }
-    let owner = wait_for_approval(&client, &own_name).await?;
-    if !out.json {
-        print_note(&approval_message(&owner));
-    }
+    print_note(&approval_message(&wait_for_approval(&client, &own_name).await?));
     if let Some(me) = client.identity().filter(|_| !out.json) {
         me.try_auto_start_session().await;
     }

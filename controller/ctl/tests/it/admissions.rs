@@ -15,7 +15,7 @@ use crate::workstation::{Workstation, world};
 
 const APPROVE: [&str; 2] = ["machines", "approve"];
 
-fn joining_machine(world: &OrderWorld, number: u8, name: &str) -> MachineView {
+pub(crate) fn joining_machine(world: &OrderWorld, number: u8, name: &str) -> MachineView {
     let machine = onboarding_view(world, "Discovered", "").machines.remove(0);
     let system = format!(r#"{{"os":"Debian 13","kernel":"6.12.0","requestedName":"{name}","wantsDirectory":false}}"#);
     let fingerprint = key(100 + number).public().fingerprint();
@@ -60,7 +60,7 @@ impl Dialogue {
     }
 }
 
-fn approval_call(machine: &MachineView) -> String {
+pub(crate) fn approval_call(machine: &MachineView) -> String {
     format!("POST /api/host/devices/{}/approve-install", machine.node_id)
 }
 

@@ -19,6 +19,7 @@ mod large_fleet;
 mod login;
 mod marks;
 mod orders;
+mod over_ssh;
 mod preflight;
 mod register;
 mod server;

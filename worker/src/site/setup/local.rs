@@ -16,6 +16,7 @@ use lucia_proto::pki::controller_url::ControllerUrl;
 use lucia_proto::pki::key::Fingerprint;
 use lucia_proto::register::ReservedNames;
 use nix::unistd::{Uid, User};
+use serde::Deserialize;
 use serde_json::Value;
 
 use super::host::SiteHost;
@@ -27,7 +28,13 @@ use crate::site::services::{WORKER, controller_urls};
 const AGENT: &str = "lucia-node-agent";
 const LUCIACTL: &str = "luciactl";
 /// What luciactl needs of root's environment. The rest describes root, not the user.
-const KEPT_VARIABLES: [&str; 4] = ["PATH", "TERM", "NO_COLOR", "LANG"];
+const INHERITED_VARIABLES: [&str; 4] = ["PATH", "TERM", "NO_COLOR", "LANG"];
+
+/// What is needed of `luciactl --json login`.
+#[derive(Deserialize)]
+struct PendingLogin {
+    fingerprint: Fingerprint,
+}
 
 /// The user who becomes an owner.
 #[derive(Clone)]
@@ -63,34 +70,33 @@ impl LocalOwner {
 
     fn luciactl(&self, arguments: &[&str]) -> Program {
         let (mut program, User { uid, gid, dir, name, .. }) = (Program::new(LUCIACTL), &self.user);
-        let kept = std::env::vars_os().filter(|(key, _)| KEPT_VARIABLES.iter().any(|kept| key == kept));
+        let inherited = std::env::vars_os().filter(|(key, _)| INHERITED_VARIABLES.iter().any(|name| key == name));
         let runtime_dir = Some(PathBuf::from(format!("/run/user/{uid}"))).filter(|dir| dir.is_dir());
-        let command = program.command.uid(uid.as_raw()).gid(gid.as_raw()).current_dir("/").env_clear().envs(kept);
+        let command = program.command.uid(uid.as_raw()).gid(gid.as_raw()).current_dir("/").env_clear().envs(inherited);
         command.env("HOME", dir).env("USER", name).envs(runtime_dir.map(|dir| ("XDG_RUNTIME_DIR", dir)));
         command.args(self.passphrase_file.iter().flat_map(|file| [Path::new("--passphrase-file"), file]));
         command.args(arguments);
         program
     }
 
+    /// Returns the site's URL that the user has a context for, or else the main one. A name that is added may not resolve yet.
+    fn url(&self, host: &SiteHost) -> Result<ControllerUrl, Exit> {
+        let config: Value = serde_json::from_str(&self.luciactl(&["--json", "account", "context", "list"]).run()?)?;
+        let contexts = config.get("contexts").and_then(Value::as_object).into_iter().flat_map(|all| all.values());
+        let known: Vec<_> = contexts.filter_map(|context| context.get("controller")?.as_str()?.parse().ok()).collect();
+        let mut urls = controller_urls(&host.settings, &host.config).into_iter();
+        Ok(urls.find(|url| known.contains(url)).unwrap_or_else(|| host.url()))
+    }
+
     /// Creates the owner key, or takes the one of an earlier run, and approves it.
     pub(super) fn log_in(&self, host: &SiteHost) -> Result<(), Exit> {
-        let (root, contexts) = (
-            host.read_root_certificate()?.sha256().to_string(),
-            self.luciactl(&["--json", "account", "context", "list"]),
-        );
-        let contexts: Value = serde_json::from_str(&contexts.run()?)?;
-        let is_in_use = |url: &&ControllerUrl| {
-            let entries = contexts.get("contexts").and_then(Value::as_object).into_iter().flat_map(|all| all.values());
-            entries.filter_map(|entry| entry.get("controller")?.as_str()).any(|known| known == url.to_string())
-        };
-        let urls = controller_urls(&host.settings, &host.config);
-        let url = urls.iter().find(is_in_use).cloned().unwrap_or_else(|| host.url()).to_string();
+        let (url, root) = (self.url(host)?.to_string(), host.read_root_certificate()?.sha256().to_string());
         let login = self.luciactl(&["--json", "login", &url, "--name", self.name.as_str(), "--root-sha256", &root]);
         // It shows its fingerprint, and ends once that is in the roster.
         Ok(login.read_output(|output| {
             let mut line = String::new();
             BufReader::new(output).read_line(&mut line)?;
-            let key: Fingerprint = serde_json::from_value(serde_json::from_str::<Value>(&line)?["fingerprint"].take())?;
+            let key = serde_json::from_str::<PendingLogin>(&line)?.fingerprint;
             let (code, key) = (key.verification_code().to_string(), key.to_string());
             run_program(WORKER, &[&"owner", &"approve", &code, &"--fingerprint", &key]).map_err(to_failure)
         })?)
@@ -98,7 +104,7 @@ impl LocalOwner {
 
     /// Joins this host, unless it is a node.
     pub(super) fn add_this_host(&self, host: &SiteHost) -> Result<(), Exit> {
-        let (url, root) = (format!("https://{}", host.url().authority()), host.read_root_certificate()?.sha256());
+        let (url, root) = (format!("https://{}", self.url(host)?.authority()), host.read_root_certificate()?.sha256());
         let hostname = nix::unistd::gethostname()?.to_string_lossy().to_lowercase();
         let name = node_name(&hostname, &host.config.reserved);
         let name =

@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn new_name_replaces_its_kind_until_the_site_is_in_use() {
+    fn name_replaces_its_kind_until_the_site_is_used() {
         for (old, name, is_in_use, new) in [
             ("10.0.0.1 host", "a.test", false, "10.0.0.1 a.test"),
             ("10.0.0.1 host", "10.0.0.2", false, "10.0.0.2 host"),

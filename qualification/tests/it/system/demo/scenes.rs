@@ -6,7 +6,7 @@ use lucia_qualification::demo::timeline::Timeline;
 use lucia_qualification::packages::{self, Suite};
 use lucia_qualification::program::Program;
 use lucia_qualification::quickstart::answer_approval_prompts;
-use lucia_qualification::quickstart::{Lab, Quickstart, first_block};
+use lucia_qualification::quickstart::{GUIDE, Lab, Quickstart, first_block};
 use lucia_qualification::workspace;
 
 use crate::common::{Scratch, built_program};
@@ -44,7 +44,7 @@ fn scenes_play_on_the_fleet_of_the_readme() {
         for server in fleet.servers.values() {
             sh(server, &format!("echo {} >/etc/lucia-test-heartbeat", rounds(2, 30)));
         }
-        ok(fleet.type_lines(ok(first_block("README.md")), Some(&screen)));
+        ok(fleet.type_lines(ok(first_block(GUIDE)), Some(&screen)));
         for scene in SCENES {
             let Stage::Quickstart(play) = scene.stage else { continue };
             if ["failover", "restore"].contains(&scene.name) {

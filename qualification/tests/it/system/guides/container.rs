@@ -10,7 +10,7 @@ use lucia_qualification::docker::{self, install_compose};
 use lucia_qualification::node::Node;
 use lucia_qualification::packages::{self, Suite};
 use lucia_qualification::program::Program;
-use lucia_qualification::quickstart::{Lab, Quickstart, first_block};
+use lucia_qualification::quickstart::{GUIDE, Lab, Quickstart, first_block};
 use lucia_qualification::workspace;
 
 use crate::common::{Scratch, built_program};
@@ -40,7 +40,7 @@ fn compose_runs_the_controller_beside_a_host_worker() {
     let mut fleet = ok(Quickstart::boot(&lab, Suite::Trixie, 1));
     docker::install(&fleet.site).unwrap();
     add_compose_and_image(&fleet.site, &image);
-    let readme = ok(first_block("README.md")).into_iter().skip_while(|(who, _)| matches!(who, Actor::Operator));
+    let readme = ok(first_block(GUIDE)).into_iter().skip_while(|(who, _)| matches!(who, Actor::Operator));
     // The first block is "container.md#set-up-the-site".
     ok(fleet.type_lines(ok(first_block("docs/container.md")).into_iter().chain(readme).collect(), None));
     sh(&fleet.site, "test ! -e /usr/bin/lucia-controller && luciactl nodes | grep -i online");

@@ -11,6 +11,7 @@ mod join_tokens;
 mod opt_in;
 mod people;
 mod provisioning;
+mod quick_start;
 mod reader;
 mod recovery;
 mod site_life;

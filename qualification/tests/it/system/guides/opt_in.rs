@@ -7,7 +7,7 @@ use lucia_qualification::demo::timeline::Actor;
 use lucia_qualification::docker::{self, IMPORT_IMAGE};
 use lucia_qualification::node::Node;
 use lucia_qualification::packages::{REPOSITORY, Suite};
-use lucia_qualification::quickstart::{Lab, Quickstart, first_block};
+use lucia_qualification::quickstart::{GUIDE, Lab, Quickstart, first_block};
 
 use super::reader::{block, owner, root};
 use super::site_life::on_host;
@@ -25,7 +25,7 @@ fn start_fleet(lab: &Lab) -> Quickstart {
     let adapt = |(who, line): (Actor, String)| {
         (who, line.replace("add-repository", ADD_REPOSITORY).replace(" join ", " join --ssh-account admin "))
     };
-    ok(fleet.type_lines(ok(first_block("README.md")).into_iter().map(adapt).collect(), None));
+    ok(fleet.type_lines(ok(first_block(GUIDE)).into_iter().map(adapt).collect(), None));
     make_owner_keys_cheap_to_unlock(&fleet);
     fleet
 }

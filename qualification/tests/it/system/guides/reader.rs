@@ -33,7 +33,7 @@ pub(crate) fn owner(fleet: &Quickstart) -> Shell<'_> {
 }
 
 impl Shell<'_> {
-    /// Types a command in the user's home directory. The machines have no `sudo`, so root stands in for it.
+    /// Types a command in the user's home directory. Root stands in for a leading `sudo`.
     pub(crate) fn start(self, command: &str) -> Terminal {
         let (user, command) = command.strip_prefix("sudo ").map_or((self.1, command), |rest| ("root", rest));
         let command = if user == "root" { command.replace("| sudo ", "| ") } else { command.to_owned() };

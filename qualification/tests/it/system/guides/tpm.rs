@@ -3,7 +3,7 @@
 use lucia_qualification::demo::timeline::Actor;
 use lucia_qualification::guide::block_text;
 use lucia_qualification::packages::Suite;
-use lucia_qualification::quickstart::{Quickstart, SAMPLE_RELEASES, first_block};
+use lucia_qualification::quickstart::{GUIDE, Quickstart, SAMPLE_RELEASES, first_block};
 
 use super::reader::{block, finish, owner, read_code_and_fingerprint, root};
 use crate::fleet::{assert_exit, eventually, in_a_lab, make_owner_keys_cheap_to_unlock, ok, sh};
@@ -21,7 +21,7 @@ fn key_is_sealed_unsealed_and_waited_for() {
         sh(&fleet.servers["web-1"], &format!("{STAND_IN}; touch /etc/tpm; {SAMPLE_RELEASES}shorten_trials"));
         let join = ok(block_text("tpm.md#join-with-a-sealed-key")).trim().to_owned();
         let with_tpm = |(who, line): (Actor, String)| (who, if line.contains(" join ") { join.clone() } else { line });
-        ok(fleet.type_lines(ok(first_block("README.md")).into_iter().map(with_tpm).collect(), None));
+        ok(fleet.type_lines(ok(first_block(GUIDE)).into_iter().map(with_tpm).collect(), None));
         make_owner_keys_cheap_to_unlock(&fleet);
         let server = &fleet.servers["web-1"];
         let reports = |storage: &str| {

@@ -73,6 +73,7 @@ fn make_install_and_the_packages_lay_the_same_tree() {
         cp packaged/usr/bin/lucia{ctl,-connector,-controller,-enrollment-worker,-node-contact,-node-provision} packaged/usr/lib/lucia/package/lucia-node-agent programs
         "$source/debian/install.sh" "$PWD/programs" "$PWD/made" /usr
         # What Debian policy adds.
+        rm -r packaged/usr/share/doc/lucia
         rm packaged/usr/share/doc/*/{copyright,changelog.gz,CHANGELOG.md}
         rmdir packaged/usr/share/doc/luciactl
         rm -r packaged/usr/share/lintian
