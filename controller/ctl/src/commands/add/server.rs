@@ -14,9 +14,11 @@ use crate::problem::{FAILED, problems};
 use crate::ssh::{Ended, RootShell, SshError};
 
 /// A new image may have no lists of packages yet, which the agent's dependencies need.
-const INSTALL: &str = "export DEBIAN_FRONTEND=noninteractive; \
+const INSTALL: &str = "exec 2>&1; export DEBIAN_FRONTEND=noninteractive; \
+    name=$(dpkg-deb --field \"$INPUT\" Package) || exit; \
+    [ \"$name\" = lucia-node-agent ] || { echo \"this is the package $name, not lucia-node-agent\"; exit 1; }; \
     install() { apt-get install -qq --reinstall --no-remove -o DPkg::Lock::Timeout=300 \"$INPUT\"; }; \
-    install 2>/dev/null || { apt-get update -qq; install; }";
+    install >/dev/null 2>&1 || { apt-get update -qq; install; }";
 
 problems! {
     pub(super) enum ServerError {

@@ -93,6 +93,28 @@ fn log_in_from_another_computer(lab: &Lab, fleet: &LocalStart) {
     assert_online(fleet, "site-host web-1 web-2");
 }
 
+/// The server only says that it is arm64, and the package is a sample, which apt there must refuse.
+fn assert_other_architecture_gets_its_own_package(site: &Node, server: &Node) {
+    sh(
+        server,
+        "mv /usr/bin/sudo.away /usr/bin/sudo; printf '#!/bin/sh\necho arm64' | install /dev/stdin /usr/local/bin/dpkg",
+    );
+    assert_fails(site, "luciactl nodes add admin@db-1", &[], &["no lucia-node-agent for arm64", "--package"]);
+    sh(
+        site,
+        r"set -e; cd /var/lib/lucia-repository; mkdir -p /tmp/arm/DEBIAN
+        printf 'Package: lucia-node-agent\nVersion: 0.1\nArchitecture: arm64\nMaintainer: -\nDescription: -\n' >/tmp/arm/DEBIAN/control
+        dpkg-deb -b /tmp/arm arm.deb; { echo; cat /tmp/arm/DEBIAN/control; echo Filename: ./arm.deb
+        echo Size: $(wc -c <arm.deb); echo SHA256: $(sha256sum <arm.deb | cut -c -64); } >>Packages",
+    );
+    assert_fails(site, "luciactl nodes add admin@db-1", &[], &["could not install", "arm64"]);
+    sh(site, "printf x | dd of=/var/lib/lucia-repository/arm.deb bs=1 seek=200 conv=notrunc");
+    assert_fails(site, "luciactl nodes add admin@db-1", &[], &["no lucia-node-agent for arm64", "mismatch"]);
+    sh(server, "rm /usr/local/bin/dpkg");
+    let other = "luciactl nodes add admin@db-1 --package /srv/lucia/lucia_*.deb";
+    assert_fails(site, other, &[], &["not lucia-node-agent"]);
+}
+
 #[test]
 fn each_mistake_has_its_cause_and_stops_no_other_server() {
     for suite in rounds(vec![Suite::Trixie], vec![Suite::Trixie, Suite::Bookworm]) {
@@ -109,12 +131,10 @@ fn each_mistake_has_its_cause_and_stops_no_other_server() {
             let causes = ["root@db-1", "8443", "ssh admin@nowhere.invalid true", "refused", "already a node", "4 of 5"];
             assert_fails(site, &format!("luciactl nodes add {hosts}"), &[], &causes);
             sh(&app, "ip rule del dport 8443 table 9");
+            assert_other_architecture_gets_its_own_package(site, &db);
 
             // A password for sudo, an unknown host key, and a login script that talks.
-            sh(
-                &db,
-                "mv /usr/bin/sudo.away /usr/bin/sudo; sed -i s/NOPASSWD:// /etc/sudoers.d/admin; echo 'admin:open sesame' | chpasswd",
-            );
+            sh(&db, "sed -i s/NOPASSWD:// /etc/sudoers.d/admin; echo 'admin:open sesame' | chpasswd");
             sh(&db, "usermod -s /bin/bash admin; sed -i '1i printf Welcome' /home/admin/.bashrc");
             alice(site).run("ssh-keygen -R 10.73.0.15");
             let (host_key, password) = (("[fingerprint])? ", "yes"), "sudo password of admin@db-1: ");
