@@ -312,10 +312,10 @@ async fn one_passphrase_lasts_until_the_key_is_locked() {
     machine.forget_challenge();
     assert_eq!(machine.heartbeat().await.unwrap().status, 200);
     // The key locks while a removal is followed, which waits 10 s for a report that a simulated node never sends.
-    let mut locked_at = None;
+    let (mut locked_at, sessions) = (None, desk.sessions());
     let followed = desk.watch_on_terminal(&format!("nodes remove {name}"), |screen| {
         if screen.contains("Signed order") && locked_at.is_none() {
-            std::thread::park_timeout(Duration::from_secs(2));
+            until(|| (desk.sessions() > sessions).then_some(())).expect("the session that follows");
             desk.json("lock").unwrap();
             locked_at = Some(tokio::time::Instant::now());
         }

@@ -31,6 +31,7 @@ use crate::site::{backup, ca, doctor, restore, setup};
 
 const EXAMPLES: &str = "\
 Examples:
+  sudo lucia-enrollment-worker setup --local
   lucia-enrollment-worker setup --name controller.example.org
   lucia-enrollment-worker owner approve
   lucia-enrollment-worker backup setup --to /mnt/backup/lucia

@@ -182,6 +182,6 @@ impl ReadOnlyState {
 /// The session in which one run follows the orders that it has signed. It is never written to a file.
 #[derive(Default)]
 pub(crate) struct FollowingState {
-    pub(crate) has_signed: std::sync::atomic::AtomicBool,
+    pub(crate) signed_at: std::sync::OnceLock<tokio::time::Instant>,
     pub(crate) session: tokio::sync::Mutex<Option<std::sync::Arc<SessionKey>>>,
 }

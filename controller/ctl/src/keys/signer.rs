@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
+use std::time::Duration;
 
 use lucia_proto::orders::ssh_key::SshKey;
 use lucia_proto::pki::key::{NodePublicKey, PrivateKey, Signature, Signer};
@@ -81,6 +82,11 @@ impl OwnerSigner {
 
     pub(crate) fn is_unlocked(&self) -> bool {
         self.is_open() || ask_unlocked_key(&self.file, &self.source, UnlockedKey::public).is_some()
+    }
+
+    /// Returns for how long the background process still signs with it.
+    pub(crate) fn unlocked_for(&self) -> Option<Duration> {
+        ask_unlocked_key(&self.file, &self.source, UnlockedKey::time_left)
     }
 
     pub(crate) fn is_in_ssh_agent(&self) -> bool {

@@ -163,6 +163,7 @@ fn yes_signs_nothing_that_a_lying_controller_chose() {
 
     let takes_nothing_from_the_controller = [
         "join-token create",
+        "nodes add",
         "orders drop",
         "account session end",
         "account passkey approve",
