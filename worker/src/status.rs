@@ -482,6 +482,7 @@ mod tests {
         let begun = Status { admission: "operator", ..Status::default() };
         let names = |texts: &[&str]| texts.iter().map(|text| text.parse().unwrap()).collect();
         let all = Status {
+            controller_urls: Vec::new(),
             expiries: Vec::new(),
             backup_problems: Vec::new(),
             ready: true,
