@@ -18,6 +18,7 @@ use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_daemon::log;
 use lucia_daemon::notify::Notifier;
 use lucia_daemon::process::{disable_core_dumps_and_ptrace, drop_root};
+use lucia_daemon::self_install::{self, InstallVerb, SingleFile};
 use lucia_daemon::text_file;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::text::{escape, pluralize};
@@ -118,6 +119,8 @@ enum Subcommands {
         #[arg(long, value_name = "FILE", default_value = DEFAULT_FILE)]
         config: PathBuf,
     },
+    #[command(flatten)]
+    Installation(InstallVerb),
     /// Print the man page, or write all man pages to a directory
     #[command(hide = true)]
     Man {
@@ -190,6 +193,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
 fn run_subcommand(subcommand: Subcommands) -> Result<(), Exit> {
     match subcommand {
         Subcommands::Run { config, ready_file } => run_controller(&config, ready_file.as_deref()),
+        Subcommands::Installation(verb) => self_install::CONTROLLER.run(verb, &SingleFile),
         Subcommands::CheckConfig { config } => {
             let settings = load_config(&config)?;
             print_line(&format!("{}: the settings are valid", config.display()));

@@ -8,7 +8,7 @@ use cargo_metadata::{DependencyKind, MetadataCommand, Package, Target};
 const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("lucia-proto", &[]),
     ("lucia-people", &["lucia-proto"]),
-    ("lucia-daemon", &["lucia-proto"]),
+    ("lucia-daemon", &["lucia-proto", "lucia-durable"]),
     ("lucia-durable", &[]),
     ("lucia-manual", &[]),
     ("lucia-choria", &["lucia-proto", "lucia-daemon"]),
@@ -115,7 +115,19 @@ const ORDER: &[(&str, &[&str])] = &[
     ),
     (
         "controller/connector",
-        &["state", "peer", "config", "controller", "alerts", "receivers", "records", "daemon", "setup", "cli"],
+        &[
+            "state",
+            "peer",
+            "config",
+            "controller",
+            "alerts",
+            "receivers",
+            "records",
+            "daemon",
+            "setup",
+            "manage",
+            "cli",
+        ],
     ),
     (
         "worker",

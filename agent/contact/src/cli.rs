@@ -13,6 +13,7 @@ use lucia_daemon::exit::{self, Exit};
 use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_daemon::notify::Notifier;
 use lucia_daemon::process::disable_core_dumps_and_ptrace;
+use lucia_daemon::self_install::{self, InstallVerb, SingleFile};
 use lucia_proto::node::registration::MACHINE_API_PORT;
 use serde_json::json;
 use tokio::net::TcpListener;
@@ -71,6 +72,8 @@ enum Verb {
     /// Join the fleet that the user data names; its own service does this
     #[command(hide = true)]
     Join,
+    #[command(flatten)]
+    Installation(InstallVerb),
     /// Print the man page, or write all man pages to a directory
     #[command(hide = true)]
     Man {
@@ -98,6 +101,9 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         Verb::Prepare => prepare::run(&host),
         Verb::Refresh => prepare::restart_if_outdated(&host),
         Verb::Join => join::run(&host),
+        Verb::Installation(verb) => {
+            self_install::CONTACT.run(verb, &SingleFile).map_err(|exit| Failure::new(exit.message))
+        }
         Verb::Man { into } => lucia_manual::run_man_command(Cli::command(), into.as_deref()).map_err(Failure::from),
     };
     result.map_or_else(|error| exit::print_failure(PROGRAM, &Exit::from(error)), |()| ExitCode::SUCCESS)

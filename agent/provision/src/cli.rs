@@ -10,6 +10,7 @@ use lucia_daemon::clock::now;
 use lucia_daemon::exit::{self, Exit};
 use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_daemon::process::disable_core_dumps_and_ptrace;
+use lucia_daemon::self_install::{self, InstallVerb, SingleFile};
 use lucia_daemon::text_file;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::json;
@@ -76,6 +77,8 @@ enum Verb {
     /// Answer the challenge on the first line of input, and store the credentials on the second; the agent runs this
     #[command(hide = true)]
     Exchange { node: NodeId, name: Hostname },
+    #[command(flatten)]
+    Installation(InstallVerb),
     /// Print the man page, or write all man pages to a directory
     #[command(hide = true)]
     Man {
@@ -136,6 +139,7 @@ fn run(Cli { root, verb }: Cli) -> Result<(), Exit> {
             Ok(print_line(&is_due.to_string())?)
         }
         Verb::Exchange { node, name } => Ok(run_exchange(&read_directory(&root)?, node, name)?),
+        Verb::Installation(verb) => self_install::PROVISION.run(verb, &SingleFile),
         Verb::Man { into } => Ok(lucia_manual::run_man_command(Cli::command(), into.as_deref())?),
     }
 }

@@ -14,6 +14,7 @@ mod policy;
 mod provision;
 mod rekey;
 mod releases;
+mod self_install;
 mod show;
 
 use std::ffi::OsString;
@@ -24,6 +25,7 @@ use std::time::Duration;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use lucia_daemon::exit::{self, Exit};
+use lucia_daemon::self_install::{AGENT, InstallVerb};
 use lucia_proto::node::provisioning::is_jwt_argument;
 use lucia_proto::orders::join_tokens::contains_join_token;
 
@@ -208,6 +210,8 @@ enum Verb {
         #[arg(value_name = "DIR")]
         dir: PathBuf,
     },
+    #[command(flatten)]
+    Installation(InstallVerb),
     /// Print the man page, or write all pages to a directory
     #[command(hide = true)]
     Man {
@@ -304,6 +308,7 @@ fn run(verb: Verb, root: &Root) -> Result<(), Exit> {
         Verb::Adopt { package } => releases::adopt_package_release(root, &package),
         Verb::DescribeRelease { package_version } => releases::print_own_release_json(root, &package_version),
         Verb::PackRelease { dir } => releases::print_archive(&dir),
+        Verb::Installation(verb) => AGENT.run(verb, &self_install::AgentFiles(root)),
         Verb::Man { into } => lucia_manual::run_man_command(command(), into.as_deref()).map_err(Exit::from),
         Verb::ManagedRun => managed::run(root),
         Verb::CheckUpdates { refresh } => show::print_json(

@@ -16,5 +16,7 @@ pub mod log;
 pub mod notify;
 pub mod process;
 pub mod random;
+#[cfg(target_os = "linux")]
+pub mod self_install;
 pub mod text_file;
 pub mod tls;

@@ -1,4 +1,4 @@
-//! The worker as a service: `run`, `once`, `check-config` and `status`.
+//! The worker as a service: `run`, `once`, `check-config`, `status`, and its installation.
 
 use std::path::{Path, PathBuf};
 
@@ -8,6 +8,7 @@ use lucia_daemon::exit::Exit;
 use lucia_daemon::log;
 use lucia_daemon::notify::Notifier;
 use lucia_daemon::process::disable_core_dumps_and_ptrace;
+use lucia_daemon::self_install::{self, InstallVerb, SingleFile};
 use tracing::{debug, info};
 
 use crate::command::console::{Output, VerbResult, print_report};
@@ -44,6 +45,8 @@ pub(super) enum ServiceVerb {
     },
     /// Show the worker's state, any problems, and how to fix them.
     Status(Output),
+    #[command(flatten)]
+    Installation(InstallVerb),
 }
 
 pub(super) fn dispatch(verb: ServiceVerb, settings_path: &Path) -> VerbResult {
@@ -51,6 +54,7 @@ pub(super) fn dispatch(verb: ServiceVerb, settings_path: &Path) -> VerbResult {
         ServiceVerb::Run => run_service(settings_path),
         ServiceVerb::Once(output) => run_once(settings_path, output),
         ServiceVerb::CheckConfig { file } => check_config(file.as_deref().unwrap_or(settings_path)),
+        ServiceVerb::Installation(verb) => self_install::WORKER.run(verb, &SingleFile).map(|()| String::new()),
         ServiceVerb::Status(output) => show_status(settings_path, output),
     }
 }

@@ -41,7 +41,13 @@ impl LocalOwner {
     /// Checks what `--local` needs, and changes nothing.
     pub(super) fn find(passphrase_file: Option<&Path>) -> Result<Self, Exit> {
         if let Some(missing) = [LUCIACTL, AGENT].into_iter().find(|name| run_program(name, &[&"--version"]).is_err()) {
-            return Err(Exit::failed(format!("--local needs {missing}. Run: apt install lucia")));
+            let unpackaged = match missing {
+                LUCIACTL => format!("sudo install ~/.cargo/bin/{LUCIACTL} /usr/local/bin"),
+                _ => format!("sudo ~/.cargo/bin/{missing} self-install"),
+            };
+            return Err(Exit::failed(format!(
+                "--local needs {missing}. Run apt install lucia, or without packages: {unpackaged}"
+            )));
         }
         if passphrase_file.is_none() && std::fs::File::open("/dev/tty").is_err() {
             return Err(Exit::usage(

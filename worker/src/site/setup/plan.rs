@@ -86,8 +86,8 @@ pub(super) fn plan_setup(args: &SetupArgs, settings_path: &Path) -> Result<(Site
     let is_installed = run_program(CONTROLLER, &[&"--version"]).is_ok();
     if !is_installed && !matches!(worker.controller_user, NameOrId::Id(_)) {
         return Err(Exit::failed(
-            "lucia-controller is not installed. Run apt install lucia-controller, or add --controller-uid UID if it runs \
-             in a container.",
+            "lucia-controller is not installed. Run apt install lucia-controller, or without packages: sudo \
+             ~/.cargo/bin/lucia-controller self-install. If it runs in a container, add --controller-uid UID.",
         ));
     }
     let controller_file = settings_path.with_file_name("controller.toml");
@@ -97,7 +97,11 @@ pub(super) fn plan_setup(args: &SetupArgs, settings_path: &Path) -> Result<(Site
     let names = worker.endpoint_names.clone();
     let config = worker.validate_and_resolve().map_err(Exit::config)?;
     let state = fs::metadata(&config.state_dir).map_err(|error| {
-        Exit::failed(format!("cannot use {}: {error}. Run systemd-tmpfiles --create.", config.state_dir.display()))
+        Exit::failed(format!(
+            "cannot use {}: {error}. Run systemd-tmpfiles --create, or without packages: sudo ~/.cargo/bin/{WORKER} \
+             self-install",
+            config.state_dir.display()
+        ))
     })?;
     if args.controller_uid == Some(state.uid()) {
         return Err(Exit::usage("--controller-uid is the worker's own user, who can read the CA. Choose another."));
