@@ -26,8 +26,9 @@ use lucia_proto::base::text::parse_duration;
 use ring::hmac;
 
 pub(crate) use self::private_file::USER;
-use self::private_file::{read_private, read_secret, require_visible};
+use self::private_file::{read_private, read_secret, require_visible, trim_secret};
 use self::quiet_hours::QuietHours;
+pub(crate) use self::raw::parse_toml;
 use self::raw::{RawConfig, RawDhcp, RawDns, RawReceiver};
 use crate::peer::tls::Trust;
 use crate::peer::url::{HTTP, SMTP, Schemes, Url, is_path_segment};
@@ -150,8 +151,14 @@ impl Config {
     }
 
     pub(crate) fn parse(text: &str) -> Result<Self, Failure> {
-        let raw: RawConfig = raw::parse_toml(text)?;
-        let (top, files) = (Table(String::new()), raw.named_files());
+        Self::parse_draft(text, &BTreeMap::new())
+    }
+
+    /// Takes the text of the files in `unwritten` from there.
+    pub(crate) fn parse_draft(text: &str, unwritten: &BTreeMap<PathBuf, String>) -> Result<Self, Failure> {
+        let raw: RawConfig = parse_toml(text)?;
+        let table = |prefix: &str| Table { prefix: prefix.to_owned(), unwritten };
+        let (top, files) = (table(""), raw.named_files());
         files.iter().try_for_each(|file| require_visible(file))?;
         let offline_after = raw.offline_after.as_deref().map_or(Some(OFFLINE_AFTER), parse_duration);
         let offline_after = offline_after.filter(|span| (OFFLINE_AFTER_MIN..=OFFLINE_AFTER).contains(span));
@@ -165,7 +172,7 @@ impl Config {
         }
         let page_url = raw.page_url.map(|url| top.page_url(&url)).transpose()?;
         let receiver = |(name, raw): (ReceiverName, RawReceiver)| {
-            Table(format!("alerts.{name}.")).receiver(raw, &zone, page_url.clone()).map(|receiver| (name, receiver))
+            table(&format!("alerts.{name}.")).receiver(raw, &zone, page_url.clone()).map(|receiver| (name, receiver))
         };
         let state_dir = raw.state_dir.unwrap_or_else(|| DEFAULT_STATE_DIR.into());
         if !state_dir.is_absolute() {
@@ -177,22 +184,28 @@ impl Config {
             offline_after: offline_after.ok_or_else(|| top.invalid("offline-after", "must be 2m to 10m"))?,
             heartbeat: raw.heartbeat_url.map(|url| top.peer("heartbeat-url", &url, HTTP, None, None)).transpose()?,
             receivers: raw.alerts.into_iter().map(receiver).collect::<Result<_, _>>()?,
-            dns: raw.dns.map(|raw| Table("dns.".to_owned()).dns(raw)).transpose()?,
-            dhcp: raw.dhcp.map(|raw| Table("dhcp.".to_owned()).dhcp(raw)).transpose()?,
+            dns: raw.dns.map(|raw| table("dns.").dns(raw)).transpose()?,
+            dhcp: raw.dhcp.map(|raw| table("dhcp.").dhcp(raw)).transpose()?,
         })
     }
 }
 
-/// The prefix of one table's settings.
-struct Table(String);
+/// Checks one table's settings.
+struct Table<'a> {
+    prefix: String,
+    unwritten: &'a BTreeMap<PathBuf, String>,
+}
 
-impl Table {
+impl Table<'_> {
     fn invalid(&self, setting: &str, rule: impl std::fmt::Display) -> Failure {
-        Failure::new(format!("{}{setting} {rule}", self.0))
+        Failure::new(format!("{}{setting} {rule}", self.prefix))
     }
 
     fn secret(&self, setting: &str, file: &Path) -> Result<String, Failure> {
-        read_secret(file).or_failed(format!("{}{setting}", self.0))
+        self.unwritten
+            .get(file)
+            .map_or_else(|| read_secret(file), |text| trim_secret(file, text))
+            .or_failed(format!("{}{setting}", self.prefix))
     }
 
     /// Reads a secret that goes into a header.
@@ -225,9 +238,10 @@ impl Table {
         let trust = match (ca_file, pin) {
             (None, None) => Trust::SYSTEM,
             _ if !url.is_encrypted() => return Err(self.invalid(setting, "must use TLS if a certificate is given")),
-            (Some(file), None) => private_file::read_bounded(&file, CA_FILE_MAX)
-                .and_then(|(pem, _)| Trust::from_ca_pem(&text_file::decode_trimmed(&pem)?))
-                .or_failed(format!("{}ca-file", self.0))?,
+            (Some(file), None) => self
+                .read_ca_file(&file)
+                .and_then(|pem| Trust::from_ca_pem(&text_file::decode_trimmed(&pem)?))
+                .or_failed(format!("{}ca-file", self.prefix))?,
             (None, Some(hex)) => Trust::pinned(
                 Digest::parse_lenient(&hex.replace(':', ""))
                     .map_err(|_| self.invalid("certificate-sha256", "must be 64 hexadecimal digits"))?,
@@ -237,11 +251,18 @@ impl Table {
         Ok(Peer::new(url, trust))
     }
 
+    fn read_ca_file(&self, file: &Path) -> Result<Vec<u8>, Failure> {
+        match self.unwritten.get(file) {
+            Some(text) => Ok(text.clone().into_bytes()),
+            None => Ok(private_file::read_bounded(file, CA_FILE_MAX)?.0),
+        }
+    }
+
     fn networks(&self, texts: &[String]) -> Result<Vec<Network>, Failure> {
         if texts.is_empty() {
             return Err(self.invalid("networks", "must list at least one network, such as \"192.168.10.0/24\""));
         }
-        texts.iter().map(|text| text.parse()).collect::<Result<_, _>>().or_failed(format!("{}networks", self.0))
+        texts.iter().map(|text| text.parse()).collect::<Result<_, _>>().or_failed(format!("{}networks", self.prefix))
     }
 
     fn page_url(&self, text: &str) -> Result<String, Failure> {
@@ -275,7 +296,8 @@ impl Table {
                 ("smtp", url, SMTP, self.email(&to.into_list(), &mut raw)?)
             }
             _ => {
-                let (table, kinds) = (self.0.trim_end_matches('.'), "ntfy, gotify, slack, discord, webhook and email");
+                let (table, kinds) =
+                    (self.prefix.trim_end_matches('.'), "ntfy, gotify, slack, discord, webhook and email");
                 return Err(Failure::new(format!("[{table}] must have exactly one of {kinds}")));
             }
         };
@@ -336,7 +358,7 @@ impl Table {
                 self.invalid(setting, format!("has an unknown name; the alerts are: {}", known.join(", ")))
             })
         };
-        let labels = raw.labels.as_deref().map(str::parse).transpose().or_failed(format!("{}labels", self.0))?;
+        let labels = raw.labels.as_deref().map(str::parse).transpose().or_failed(format!("{}labels", self.prefix))?;
         let quiet_hours = raw.quiet_hours.as_ref().map(|times| {
             let rule = "must list times such as \"22:00-07:00\", \"Mon-Fri 22:00-07:00\" or \"Sat,Sun 00:00-24:00\"";
             QuietHours::parse(times, zone.clone()).ok_or_else(|| self.invalid("quiet-hours", rule))

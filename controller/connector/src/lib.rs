@@ -13,7 +13,7 @@
 //! | `receivers` | each receiver's format and protocol |
 //! | `records` | which records must change, as pure decisions, and the servers that have them |
 //! | `daemon` | the loops |
-//! | `setup`, [`cli`] | the commands |
+//! | `setup`, `manage`, [`cli`] | the commands |
 
 #![warn(missing_docs)]
 
@@ -22,6 +22,7 @@ pub mod cli;
 mod config;
 mod controller;
 mod daemon;
+mod manage;
 mod peer;
 mod receivers;
 mod records;

@@ -39,6 +39,24 @@ fn invalid_usage_exits_with_64() {
 }
 
 #[test]
+fn misplaced_secret_is_not_repeated() {
+    for line in [
+        "https://example.org/SECRET",
+        "add https://example.org/SECRET",
+        "add ntfy https://example.org/a --token SECRET",
+        "add ntfy --token=SECRET",
+        "add ntfy --password=SECRET",
+        "add slack --name https://example.org/SECRET",
+        "add slack https://example.org/SECRET --user me",
+        "add email SECRET",
+        "remove https://example.org/SECRET",
+    ] {
+        let (code, text) = run(&line.split(' ').collect::<Vec<_>>());
+        assert!(code == 64 && !text.contains("SECRET"), "{line}: {text}");
+    }
+}
+
+#[test]
 fn every_command_refuses_invalid_settings_in_the_same_words() {
     let scratch = Scratch::new("connector-cli").unwrap();
     let (settings, token) = (scratch.path().join("connector.toml"), TokenSecret::from_random(&[1; 32]));

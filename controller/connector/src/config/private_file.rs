@@ -79,7 +79,11 @@ pub(super) fn read_private(path: &Path) -> Result<String, Failure> {
 
 /// Like [`read_private`], without the white space around its lines.
 pub(super) fn read_secret(path: &Path) -> Result<String, Failure> {
-    match text_file::trim_lines(&read_private(path)?).trim_end() {
+    trim_secret(path, &read_private(path)?)
+}
+
+pub(super) fn trim_secret(path: &Path, text: &str) -> Result<String, Failure> {
+    match text_file::trim_lines(text).trim_end() {
         "" => Err(Failure::new(format!("{} is empty", path.display()))),
         secret => Ok(secret.to_owned()),
     }

@@ -117,7 +117,7 @@ impl Recipients {
 }
 
 /// Parses TOML. The parser's own errors quote the line and the value, which may be a credential.
-pub(super) fn parse_toml<T: DeserializeOwned>(text: &str) -> Result<T, Failure> {
+pub(crate) fn parse_toml<T: DeserializeOwned>(text: &str) -> Result<T, Failure> {
     toml::from_str(text).map_err(|error| {
         let before = text.get(..error.span().map_or(0, |span| span.start)).unwrap_or_default();
         let number = before.matches('\n').count();

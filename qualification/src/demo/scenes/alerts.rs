@@ -29,14 +29,15 @@ pub(super) fn play(_: &Lab, fleet: &mut Quickstart, screen: &Timeline) -> io::Re
         Actor::Demo,
         "ntfy and AdGuard Home run on the site's host. A node is offline after 10 s here, instead of 10 min.",
     );
-    screen.print_entry(Actor::Operator, &on_site("lucia-connector setup")?);
+    screen.print_entry(Actor::Operator, &on_site(&format!("lucia-connector add ntfy {topic}"))?);
     let settings = format!(
-        "[alerts.phone]\nntfy = \"{topic}\"\n\n[dns]\nadguard = \"{}\"\nuser = \"lucia\"\n\
-         password-file = \"/etc/lucia/adguard.password\"\ndomain = \"lan.example.org\"\nnetworks = [\"10.73.0.0/24\"]\n",
+        "[dns]\nadguard = \"{}\"\nuser = \"lucia\"\npassword-file = \"/etc/lucia/adguard.password\"\n\
+         domain = \"lan.example.org\"\nnetworks = [\"10.73.0.0/24\"]\n",
         adguard.url
     );
-    std::fs::write(fleet.site.root().join("etc/lucia/connector.toml"), &settings)?;
-    screen.print_entry(Actor::Operator, &format!("$ cat /etc/lucia/connector.toml\n{settings}"));
+    let path = fleet.site.root().join("etc/lucia/connector.toml");
+    std::fs::write(&path, std::fs::read_to_string(&path)? + &settings)?;
+    screen.print_entry(Actor::Operator, &format!("$ tail -n 6 /etc/lucia/connector.toml\n{settings}"));
     on_site(&format!(
         "echo '{PASSWORD}' | install -m 640 -g lucia-connector /dev/stdin /etc/lucia/adguard.password; \
          systemctl restart lucia-connector"

@@ -12,7 +12,7 @@ use lucia_qualification::quickstart::Quickstart;
 use lucia_qualification::wait::wait_every;
 use serde_json::json;
 
-use super::reader::{block, finish, lend_program, owner, remove_name_server, root, shorten_heartbeats};
+use super::reader::{Block, block, finish, lend_program, owner, remove_name_server, root, shorten_heartbeats};
 use crate::fleet::{after_the_readme, assert_exit, eventually, ok, sh};
 
 const TEST: &str = "guide-alerts";
@@ -21,10 +21,10 @@ const SHORTEN_DELAYS: &str = "cd /etc; echo 2 | tee lucia-test-alert-problem luc
                               lucia-test-address-stable lucia-test-records; echo 1 >lucia-test-connector-poll";
 
 /// Appends a block of settings, with this site's values for the examples.
-fn append_settings(site: &Node, name: &str, values: &[(&str, &str)], more: &str) {
+fn append_settings(site: &Node, name: &str, values: &[(&str, &str)]) {
     let text = values.iter().fold(ok(block_text(name)), |text, (example, actual)| text.replace(example, actual));
     let path = site.root().join(&SETTINGS[1..]);
-    fs::write(&path, fs::read_to_string(&path).unwrap() + &text + more).unwrap();
+    fs::write(&path, fs::read_to_string(&path).unwrap() + &text).unwrap();
 }
 
 fn write_secret(site: &Node, file: &str, secret: &str) {
@@ -50,12 +50,11 @@ fn follow_fix_of_check_config(site: &Node) {
 
 fn send_first_alert(fleet: &Quickstart, peers: &Peers, topic: &str) {
     let site = &fleet.site;
-    for command in ["luciactl alerts", "luciactl alerts test phone"] {
-        assert!(assert_exit(69, site, command).contains("lucia-connector setup"));
-    }
     block("alerts.md#set-up-the-connector").run(root(site));
-    append_settings(site, "alerts.md#send-a-test-alert", &[("https://ntfy.example.org/servers", topic)], "");
-    block("alerts.md#send-a-test-alert/2").run(root(site));
+    block("alerts.md#get-a-first-alert")
+        .with("https://ntfy.example.org/servers", &format!("{topic} --name phone"))
+        .run(root(site));
+    block("alerts.md#edit-the-settings").run(root(site));
     assert!(ok(peers.ntfy_messages(topic)).iter().any(|message| message["title"] == "Test alert from Lucia Nodes"));
     assert!(assert_exit(66, site, "luciactl alerts test fone").contains("phone"));
 
@@ -113,33 +112,38 @@ fn restore_starts_the_connector(fleet: &Quickstart) {
 
 fn add_other_receivers(fleet: &Quickstart, peers: &Peers) {
     let (site, [mail, webhook]) = (&fleet.site, ["mail", "webhook"].map(|kind| ok(peers.python(kind))));
-    fs::copy(peers.file("peer.pem"), site.root().join("etc/lucia/peer.pem")).unwrap();
-    let trust = "ca-file = '/etc/lucia/peer.pem'\nonly = ['frozen']\n";
-    write_secret(site, "smtp.password", PASSWORD);
-    let values = [("smtp://mail.example.org:587", &*mail.url), ("user = \"lucia@example.org\"", "user = 'lucia'")];
-    append_settings(site, "alerts.md#email", &values, trust);
-    block("alerts.md#signed-webhook").run(root(site));
-    ok(peers.write_private("webhook.secret", sh(site, "cat /etc/lucia/webhook.secret").trim()));
-    append_settings(site, "alerts.md#signed-webhook/2", &[("https://automation.example.org", &webhook.url)], trust);
     let chat = ok(peers.python("chat"));
-    write_secret(site, "gotify.token", API_KEY);
-    append_settings(site, "alerts.md#gotify", &[("https://gotify.example.org", &chat.url)], trust);
-    append_settings(site, "alerts.md#discord", &[("https://discord.com", &chat.url)], trust);
-    // Nothing listens there.
-    append_settings(site, "alerts.md#slack-and-compatible-servers", &[("hooks.example.org", "127.0.0.1:9")], "");
-    append_settings(site, "alerts.md#choose-what-a-receiver-gets", &[], "");
+    fs::copy(peers.file("peer.pem"), site.root().join("etc/lucia/peer.pem")).unwrap();
+    let add = |commands: &mut Block, secret: &str| {
+        let terminal = root(site).start(&format!("{} --ca-file /etc/lucia/peer.pem", commands.next_command()));
+        assert!(!finish(terminal, &[("(not shown): ", secret)]).contains(secret));
+    };
+    let email = block("alerts.md#email").with("smtp://mail.example.org:587", &mail.url);
+    add(&mut email.with("--user lucia@example.org", "--user lucia"), PASSWORD);
+    let mut commands = block("alerts.md#signed-webhook").with("https://automation.example.org", &webhook.url);
+    let screen = commands.run_next(root(site));
+    let secret = screen.lines().rfind(|line| line.starts_with("whsec_")).unwrap().trim();
+    ok(peers.write_private("webhook.secret", secret));
+    add(&mut commands, secret);
+    add(&mut block("alerts.md#gotify").with("https://gotify.example.org", &chat.url), API_KEY);
+    let mut commands = block("alerts.md#discord-and-slack");
+    add(&mut commands, &format!("{}/api/webhooks/0123/abcd", chat.url));
+    add(&mut commands, &format!("{}/api/webhooks/0123/abcd/slack", chat.url));
+    append_settings(site, "alerts.md#choose-what-a-receiver-gets", &[]);
     sh(site, "systemctl restart lucia-connector");
-    owner(fleet).run("luciactl alerts test mail; luciactl alerts test automation");
-    assert_eq!(["mail", "webhook"].map(|kind| ok(peers.accepted_by(kind)).len()), [1, 1]);
-    assert!(assert_exit(1, site, "luciactl alerts test chat").contains("127.0.0.1:9"));
-    assert!(
-        assert_exit(1, site, "touch /etc/lucia/smtp.password; luciactl alerts test mail").contains("smtp.password")
-    );
-    assert!(!sh(site, "luciactl --json alerts; journalctl -u lucia-connector").contains("services/0123"));
+    owner(fleet).run("for name in email webhook slack; do luciactl alerts test $name; done");
+    assert!(["mail", "webhook", "chat"].iter().all(|kind| ok(peers.accepted_by(kind)).len() >= 2));
+    let touch = "touch /etc/lucia/connector.email.password; luciactl alerts test email";
+    assert!(assert_exit(1, site, touch).contains("email.password"));
+    let shown = block("alerts.md#list-and-remove-receivers").run(root(site))
+        + &sh(site, "luciactl --json alerts; journalctl -u lucia-connector");
+    assert!(!shown.contains("0123/abcd"));
     let proxy = ok(peers.python("proxy"));
     block("alerts.md#use-a-proxy").with("http://proxy.example.org:3128", &proxy.url).run(root(site));
-    owner(fleet).run("luciactl alerts test push; luciactl alerts test discord");
-    assert_eq!(["chat", "proxy"].map(|kind| ok(peers.accepted_by(kind)).len()), [2, 2]);
+    owner(fleet).run("luciactl alerts test gotify; luciactl alerts test discord");
+    assert!(ok(peers.accepted_by("proxy")).len() >= 2);
+    // These peers end with this function.
+    sh(site, "for name in email webhook gotify discord; do lucia-connector remove $name || exit 1; done");
     assert!(block("alerts.md#mute-a-node").run(owner(fleet)).contains("web-1 is muted until"));
 }
 
@@ -154,14 +158,13 @@ fn keep_records(fleet: &Quickstart, peers: &Peers, adguard: &PeerProcess, dig: i
         site,
         "dns-and-dhcp.md#dns-with-adguard-home",
         &[("https://dns.example.org", &adguard.url), network],
-        "",
     );
     let values = [
         ("https://192.168.10.1", &*unifi.url),
         network,
         ("certificate-sha256 = \"HEX\"", "ca-file = '/etc/lucia/peer.pem'"),
     ];
-    append_settings(site, "dns-and-dhcp.md#dhcp-with-unifi", &values, "");
+    append_settings(site, "dns-and-dhcp.md#dhcp-with-unifi", &values);
     let mut commands = block("dns-and-dhcp.md#apply-the-settings");
     assert_eq!(commands.run_next(root(site)).matches(": add ").count(), 2);
     assert_eq!(dig("web-1"), "");
@@ -172,7 +175,7 @@ fn keep_records(fleet: &Quickstart, peers: &Peers, adguard: &PeerProcess, dig: i
         ("10.73.0.13".to_owned(), json!({&mac: "10.73.0.13"}))
     );
     assert!(sh(site, "luciactl why web-1").contains("web-1.lan.example.org"));
-    let credentials = "/etc/lucia/connector.* /etc/lucia/*.password /etc/lucia/*.secret /etc/lucia/unifi.key /var/lib/lucia/connector";
+    let credentials = "/etc/lucia/connector.* /etc/lucia/*.password /etc/lucia/unifi.key /var/lib/lucia/connector";
     sh(
         site,
         &format!(
@@ -218,7 +221,9 @@ fn move_to_another_host(fleet: &Quickstart) {
     eventually(&fleet.site, "luciactl alerts | grep 'No receiver'");
     eventually(&fleet.site, "systemctl status lucia-connector | grep 'does not accept'");
     block("alerts.md#remove-the-connector").with("apt purge", "apt purge -y").run(owner(fleet));
-    assert_exit(69, &fleet.site, "luciactl alerts");
+    for command in ["luciactl alerts", "luciactl alerts test phone"] {
+        assert!(assert_exit(69, &fleet.site, command).contains("lucia-connector"));
+    }
 }
 
 #[test]
