@@ -11,11 +11,8 @@ version=$(sed -n '1s/.*(\(.*\)).*/\1/p' debian/changelog)
 
 put() { install -D -m 0644 /dev/stdin "$top/$1"; }
 
-# The programs write their own manuals, so a cross build needs an EMULATOR.
+# The programs write their own units and manuals, so a cross build needs an EMULATOR.
 run() { ${EMULATOR:+"$EMULATOR"} "$built/$package" "$@"; }
-
-unit() { sed -e "s|/usr/bin/lucia-|$prefix/bin/lucia-|g" -e "s|/usr/share/doc/|$prefix/share/doc/|g" \
-  -e "s|/usr/share/lucia/run-|$prefix/share/lucia/run-|g" "systemd/$1"; }
 
 manual() {
   mkdir -p "$top/share/man/man$1"
@@ -29,7 +26,6 @@ settings_manual() {
 
 daemon() {
   local role=$1 template=${2:-$1}/$1.toml
-  put "lib/tmpfiles.d/$package.conf" <"systemd/$package.tmpfiles"
   put "share/lucia/$role.toml" <"$template"
   settings_manual "$role.toml" <"$template"
   service_with_documents
@@ -37,7 +33,7 @@ daemon() {
 
 service_with_documents() {
   local document
-  unit "$package.service" | put "lib/systemd/system/$package.service"
+  run write-units "$top" "$prefix"
   manual 8
   put "share/bash-completion/completions/$package" <debian/completion.sh
   # Keep the source paths, because units, settings and other documents refer to them.
@@ -58,38 +54,24 @@ for package; do
       # The command is the release that runs, which `adopt` keeps in one place whatever the prefix.
       ln -sfn "$(realpath -sm --relative-to="$prefix/bin" "/usr/lib/lucia/agent/$package")" "$top/bin/$package"
       daemon agent
-      unit lucia-agent-watch.service | put lib/systemd/system/lucia-agent-watch.service
       run policy default | settings_manual agent-policy.toml
       ;;
     lucia-controller | lucia-enrollment-worker)
       install -t "$top/bin" "$built/$package"
-      put "lib/sysusers.d/$package.conf" <"systemd/$package.sysusers"
       daemon "${package##*-}"
-      if [ -e "systemd/user/$package.service" ]; then
-        unit "user/$package.service" | put "lib/systemd/user/$package.service"
-      fi
       if [ "$package" = lucia-enrollment-worker ]; then
-        install -t "$top/share/lucia" systemd/run-provisioning-helper docs/examples/provisioning-*.sh
-        for name in lucia-provisioning-helper{.socket,@.service} lucia-{backup,ca-renew}.{service,timer}; do
-          unit "$name" | put "lib/systemd/system/$name"
-        done
+        install -t "$top/share/lucia" docs/examples/provisioning-*.sh
       else
         put share/lucia/prometheus-rules.yml <docs/examples/prometheus-rules.yml
-        unit lucia-relay.service | put lib/systemd/system/lucia-relay.service
       fi
       ;;
     lucia-connector)
       install -t "$top/bin" "$built/$package"
-      put "lib/sysusers.d/$package.conf" <"systemd/$package.sysusers"
       daemon connector controller/connector
       ;;
     lucia-node-contact)
       install -t "$top/bin" "$built/$package"
-      put "lib/sysusers.d/$package.conf" <"systemd/$package.sysusers"
       service_with_documents
-      for name in join.service key.path bundle.path refresh.service refresh.timer; do
-        unit "$package-$name" | put "lib/systemd/system/$package-$name"
-      done
       install -D -m 0644 -t "$top/share/lucia/proto/janus/v1alpha1" agent/contact/proto/janus/v1alpha1/*.proto
       ;;
     lucia-node-provision)
@@ -97,7 +79,6 @@ for package; do
       put share/lucia/provision.toml <agent/provision/provision.toml
       settings_manual provision.toml <agent/provision/provision.toml
       service_with_documents
-      unit "$package.timer" | put "lib/systemd/system/$package.timer"
       ;;
     luciactl)
       install -t "$top/bin" "$built/$package"

@@ -12,28 +12,22 @@ for package in "${daemons[@]}" luciactl; do
     exit 1
   fi
 done
-if runs_systemd; then systemctl stop 'lucia-node-contact-*'; fi
-for timer in lucia-{node-provision,backup,ca-renew}.timer; do
-  if runs_systemd && [ -e "$top/lib/systemd/system/$timer" ]; then
-    systemctl disable --now "$timer"
-    systemctl stop "${timer%.timer}.service"
-  fi
-done
-for package in lucia-agent-watch lucia-relay "${daemons[@]}"; do
-  if runs_systemd && [ -e "$top/lib/systemd/system/$package.service" ]; then systemctl disable --now "$package"; fi
-done
+if runs_systemd; then
+  # systemctl does not take the name of a template.
+  mapfile -t units < <(find "$top/lib/systemd/system" -maxdepth 1 -name 'lucia-*' ! -name '*@.*' -printf '%f\n' 2>/dev/null)
+  if [ ${#units[@]} -gt 0 ]; then systemctl --quiet disable --now "${units[@]}"; fi
+fi
 if [ -d "$top/lib/lucia/package" ]; then
   [ -n "$dest" ] || /usr/lib/lucia/agent/lucia-node-agent withdraw-access || "$top/lib/lucia/package/lucia-node-agent" withdraw-access
   rm -rf "$dest/usr/lib/lucia" "$top/lib/lucia"
 fi
 for package in "${daemons[@]}" luciactl; do
-  rm -f "$top/bin/$package" "$top"/lib/systemd/{system,user}/"$package.service" "$top"/lib/{sysusers,tmpfiles}.d/"$package.conf" \
-    "$top"/share/man/man[18]/"$package"{,-*}.[18] "$top/share/bash-completion/completions/$package"
+  rm -f "$top/bin/$package" "$top"/share/man/man[18]/"$package"{,-*}.[18] "$top/share/bash-completion/completions/$package"
   rm -rf "$top/share/doc/$package"
 done
-rm -f "$top"/lib/systemd/system/lucia-{agent-watch,relay}.service "$top"/share/man/man5/{agent,agent-policy,connector,controller,luciactl,provision,worker}.toml.5 \
+rm -f "$top"/share/man/man5/{agent,agent-policy,connector,controller,luciactl,provision,worker}.toml.5 \
   "$top"/share/{zsh/vendor-completions/_luciactl,fish/vendor_completions.d/luciactl.fish}
-rm -f "$top"/lib/systemd/system/lucia-{node-contact-*,node-provision.timer,provisioning-helper*,backup.*,ca-renew.*} "$dest/etc/issue.d/lucia-node-contact.issue"
+rm -f "$top"/lib/{systemd/{system,user},{sysusers,tmpfiles}.d}/lucia-* "$dest/etc/issue.d/lucia-node-contact.issue"
 rm -rf "$top/share/lucia"
 if runs_systemd; then
   systemctl reset-failed 'lucia-*'

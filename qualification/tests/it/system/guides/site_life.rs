@@ -296,7 +296,7 @@ fn uninstall_without_packages(_: &Lab, fleet: &mut Quickstart) {
         r#"cp -r "$1/Makefile" "$1/debian" "$3/root" && "$1/debian/install.sh" "$2" "$3" /usr/local"#,
         &[workspace(), programs.parent().unwrap(), &server.root()],
     );
-    sh(server, "test -x /usr/local/bin/luciactl");
+    sh(server, "test -x /usr/local/bin/luciactl && test -s /usr/local/lib/systemd/system/lucia-controller.service");
     block("uninstall.md#without-packages").run(root(server));
     assert_eq!(sh(server, "find /usr/local -name '*lucia*' ! -type d"), "");
 }
