@@ -40,6 +40,7 @@ const HOST: &[&str] = &[
     "genisoimage",
     "grpcurl",
     "gpg",
+    "cargo",
     "jq",
     "touch",
     "editor",
@@ -52,6 +53,7 @@ const HOST: &[&str] = &[
     "pct",
     "incus",
 ];
+const CARGO_BIN: &str = "~/.cargo/bin/";
 /// Programs of ours.
 const OURS: &[&str] = &[
     "lucia-connector",
@@ -116,7 +118,8 @@ fn every_command_of_the_documents_exists() {
                 assert!(makefile.contains(&format!("\n{target}: ")), "`{line}`: {target}");
             }
             [program, ..] if HOST.contains(program) => {}
-            [program, rest @ ..] if OURS.contains(program) => {
+            [program, rest @ ..] if OURS.contains(&program.trim_start_matches(CARGO_BIN)) => {
+                let program = program.trim_start_matches(CARGO_BIN);
                 let rest = rest.split(|word| ["--", "|"].contains(word) || word.contains("$(")).next().unwrap();
                 let is_word = |word: &&str| word.bytes().all(|b| b.is_ascii_lowercase() || b == b'-');
                 let verb: Vec<&str> =

@@ -2,8 +2,10 @@
 
 mod agent_updates;
 mod alerts;
+mod cargo_install;
 mod container;
 mod daily_use;
+mod first_alert;
 mod first_contact;
 mod high_availability;
 mod integrations;
