@@ -50,6 +50,9 @@ fn follow_fix_of_check_config(site: &Node) {
 
 fn send_first_alert(fleet: &Quickstart, peers: &Peers, topic: &str) {
     let site = &fleet.site;
+    for command in ["luciactl alerts", "luciactl alerts test phone"] {
+        assert!(assert_exit(69, site, command).contains("lucia-connector setup"));
+    }
     block("alerts.md#set-up-the-connector").run(root(site));
     block("alerts.md#get-a-first-alert")
         .with("https://ntfy.example.org/servers", &format!("{topic} --name phone"))
@@ -221,9 +224,7 @@ fn move_to_another_host(fleet: &Quickstart) {
     eventually(&fleet.site, "luciactl alerts | grep 'No receiver'");
     eventually(&fleet.site, "systemctl status lucia-connector | grep 'does not accept'");
     block("alerts.md#remove-the-connector").with("apt purge", "apt purge -y").run(owner(fleet));
-    for command in ["luciactl alerts", "luciactl alerts test phone"] {
-        assert!(assert_exit(69, &fleet.site, command).contains("lucia-connector"));
-    }
+    assert_exit(69, &fleet.site, "luciactl alerts");
 }
 
 #[test]
