@@ -62,7 +62,7 @@ const HEADINGS: [(&str, &[&str]); 6] = [
     ("Common commands", &["setup", "status", "doctor", "owner", "backup"]),
     ("Nodes", &["pending", "approve", "label", "rename", "remove", "dismiss", "release-lapse", "join-token"]),
     ("Rules and recovery", &["roster", "audit", "restore", "ca", "retire-key", "browser-ca"]),
-    ("The service", &["run", "once", "check-config", "init", "controller"]),
+    ("The service", &["run", "once", "check-config", "init", "controller", "self-install", "self-uninstall"]),
     ("LDAP directory", &["prepare-directory", "sign-directory"]),
     ("Provisioning", &["provisioning", "orchestrator-ca", "orchestrator-cert"]),
 ];

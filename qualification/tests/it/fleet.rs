@@ -1,4 +1,4 @@
-//! Helpers for tests that begin with the README's first block.
+//! Helpers for tests that begin with a site, an owner's computer and servers.
 
 use std::time::Duration;
 
@@ -54,8 +54,8 @@ pub(crate) fn in_a_lab(test: &str, story: impl FnOnce(&Lab)) {
     story(&ok(Lab::new(&helper, &scratch.0, &ok(packages::repository(programs)))));
 }
 
-/// Runs `story` in a fleet that the README's commands have made.
-pub(crate) fn after_the_readme(test: &str, suite: Suite, servers: u8, story: impl FnOnce(&Lab, &mut Quickstart)) {
+/// Runs `story` in a fleet that the commands of `docs/deployment.md` have made.
+pub(crate) fn after_setup(test: &str, suite: Suite, servers: u8, story: impl FnOnce(&Lab, &mut Quickstart)) {
     in_a_lab(test, |lab| story(lab, &mut boot_copy(lab, suite, servers)));
 }
 

@@ -1,4 +1,4 @@
-//! The disks of machines on which the README was typed. It is typed once for each suite and size of fleet, and each story boots a copy.
+//! The disks of machines on which the guide was typed. It is typed once for each suite and size of fleet, and each story boots a copy.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -13,19 +13,19 @@ use crate::fleet::{eventually, make_owner_keys_cheap_to_unlock, ok, sh};
 
 const ROOT_SHA256: &str = "root-sha256";
 
-/// Boots a copy of the README's fleet, and waits until each server has sent a heartbeat.
+/// Boots a copy of the guide's fleet, and waits until each server has sent a heartbeat.
 pub(crate) fn boot_copy(lab: &Lab, suite: Suite, servers: u8) -> Quickstart {
-    // A repository is named after its inputs, so a changed program or README gets new disks.
+    // A repository is named after its inputs, so a changed program or guide gets new disks.
     let packages = lab.repository().file_name().unwrap().display();
     let saved = workspace().join(format!("target/test-fleets/{packages}-{suite:?}-{servers}"));
     fs::create_dir_all(&saved).unwrap();
     let lock = File::open(&saved).unwrap();
-    #[expect(clippy::disallowed_methods, reason = "tests wait for the one that types the README")]
+    #[expect(clippy::disallowed_methods, reason = "tests wait for the one that types the guide")]
     lock.lock().unwrap();
     if saved.join(ROOT_SHA256).exists() {
         copy_disks(&saved, lab.dir());
     } else {
-        let root_sha256 = type_the_readme(lab, suite, servers);
+        let root_sha256 = type_the_guide(lab, suite, servers);
         copy_disks(lab.dir(), &saved);
         fs::write(saved.join(ROOT_SHA256), root_sha256).unwrap();
     }
@@ -40,7 +40,7 @@ pub(crate) fn boot_copy(lab: &Lab, suite: Suite, servers: u8) -> Quickstart {
 }
 
 /// Leaves the machines shut down, and returns the root's SHA-256.
-fn type_the_readme(lab: &Lab, suite: Suite, servers: u8) -> String {
+fn type_the_guide(lab: &Lab, suite: Suite, servers: u8) -> String {
     // This types "deployment.md#all-commands".
     let fleet = ok(Quickstart::run(lab, suite, servers, None));
     assert!(fleet.figures.lines <= 12);

@@ -106,7 +106,7 @@ fn local_message(host: &SiteHost, owner: &LocalOwner) -> String {
         "\nThe site is running, and {name} is its owner. Servers must be able to reach {to} on TCP port {}.\n\n\
          Add servers:    luciactl nodes add USER@HOST ...\n\
          Open the page:  luciactl page   (at {url}/; your browser needs {})\n\
-         Get alerts:     sudo lucia-connector add --help\n\n\
+         Get alerts:     sudo lucia-connector add ntfy URL\n\n\
          An owner key on the site's host is less safe than on your own computer. To move, run there: \
          luciactl login --via {}@{to} --for {name}\n\
          Backups and their keys are still on this host. To keep them elsewhere, see: luciactl status\n",

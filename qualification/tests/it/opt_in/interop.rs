@@ -11,7 +11,7 @@ use lucia_qualification::quickstart::{Lab, Quickstart};
 use lucia_qualification::terminal::Terminal;
 use lucia_qualification::workspace;
 
-use crate::fleet::{after_the_readme, eventually, ok, sh};
+use crate::fleet::{after_setup, eventually, ok, sh};
 
 /// The two helpers that the scripts call, and do not include.
 const HELPERS: [(&str, &str); 2] = [
@@ -43,7 +43,7 @@ const INSTALL: &str = "#cloud-config\nruncmd:
 
 #[test]
 fn scripts_of_the_reference_work_with_our_machines() {
-    after_the_readme("interop", Suite::Trixie, 1, |lab, fleet| {
+    after_setup("interop", Suite::Trixie, 1, |lab, fleet| {
         sh(&fleet.site, "lucia-enrollment-worker orchestrator-ca");
         let scratch = crate::common::Scratch::new("orchestrator");
         let dir = scratch.0.clone();

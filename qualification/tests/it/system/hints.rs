@@ -8,7 +8,7 @@ use lucia_qualification::quickstart::{Lab, Quickstart, URL};
 use lucia_qualification::terminal::Terminal;
 use serde_json::Value;
 
-use crate::fleet::{after_the_readme, assert_exit, eventually, in_a_lab, ok, sh};
+use crate::fleet::{after_setup, assert_exit, eventually, in_a_lab, ok, sh};
 
 const SETUP: &str = "lucia-enrollment-worker setup";
 const WHY: &str = "lucia-node-agent why";
@@ -216,7 +216,7 @@ const CASES: &[fn(&Lab, &Quickstart)] = &[
 
 #[test]
 fn messages_name_the_cause_and_their_fix_works() {
-    after_the_readme("hints", Suite::Trixie, 1, |lab, fleet| {
+    after_setup("hints", Suite::Trixie, 1, |lab, fleet| {
         let mut failed = 0;
         for case in CASES {
             if catch_unwind(AssertUnwindSafe(|| case(lab, fleet))).is_err() {

@@ -8,7 +8,7 @@ use lucia_qualification::quickstart::{Lab, Quickstart, URL, answer_approval_prom
 use lucia_qualification::terminal::Terminal;
 
 use crate::common::{LIST_FILES, difference};
-use crate::fleet::{after_the_readme, assert_exit, eventually, ok, sh, shell_block};
+use crate::fleet::{after_setup, assert_exit, eventually, ok, sh, shell_block};
 
 const INSTALL: &str = "sh /srv/lucia/add-repository && apt-get install -y lucia-node-agent";
 const SSH: &str = "ssh -i /tmp/id -o BatchMode=yes -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null";
@@ -34,7 +34,7 @@ fn give_key(fleet: &Quickstart, account: &str, name: &str, address: &str) {
 
 #[test]
 fn trixie_server_joins_gives_access_and_leaves_no_trace() {
-    after_the_readme("join-trixie", Suite::Trixie, 3, |lab, fleet| {
+    after_setup("join-trixie", Suite::Trixie, 3, |lab, fleet| {
         let server = ok(lab.boot("db1", 20, Suite::Bookworm));
         sh(&server, &format!("{INSTALL} && useradd -m admin && echo DB1.example.org >/etc/hostname"));
         // Most servers have no sssd that could be restarted.
@@ -84,7 +84,7 @@ fn forbid_mounts(guest: &Node) {
 
 #[test]
 fn guest_joins_without_a_mac_but_needs_namespaces() {
-    after_the_readme("join-guest", Suite::Trixie, 1, |lab, fleet| {
+    after_setup("join-guest", Suite::Trixie, 1, |lab, fleet| {
         let mut guest = ok(lab.boot("guest", 20, Suite::Bookworm));
         let line = format!("lucia-node-agent join {URL} --root-sha256 {}", fleet.root_sha256);
         sh(&guest, INSTALL);
@@ -161,7 +161,7 @@ fn a_server_joins_and_leaves_through_a_proxy(lab: &Lab, fleet: &Quickstart) {
 
 #[test]
 fn bookworm_server_keeps_its_sssd_sshd_and_firewall() {
-    after_the_readme("join-bookworm", Suite::Bookworm, 1, |lab, fleet| {
+    after_setup("join-bookworm", Suite::Bookworm, 1, |lab, fleet| {
         let server = ok(lab.boot("mail", 20, Suite::Trixie));
         sh(&server, &format!("{INSTALL} && useradd -m admin && echo localhost >/etc/hostname"));
         sh(

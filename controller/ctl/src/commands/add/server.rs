@@ -27,7 +27,7 @@ problems! {
             ["it is not Debian on amd64 or arm64. dpkg --print-architecture says:\n{messages}"];
         NoPackage(architecture: &'static str, messages: String) = "package_missing", FAILED,
             ["apt on this computer has no lucia-node-agent for {architecture}:\n{messages}"],
-            ["Run add-repository here, with packages for {architecture}. Or give the .deb with --package FILE, or install it there yourself."];
+            ["Run add-repository here, with packages for {architecture}. Or give the .deb with --package FILE. Without packages, run lucia-node-agent self-install there."];
         Install(messages: String) = "install_failed", FAILED, ["apt could not install the agent:\n{messages}"],
             ["The agent needs Debian 12 or 13, and a package for the server's architecture."];
         Prepare(messages: String) = "join_failed", FAILED, ["it cannot join:\n{messages}"],

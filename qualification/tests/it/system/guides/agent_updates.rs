@@ -4,11 +4,11 @@ use lucia_qualification::packages::Suite;
 use lucia_qualification::quickstart::SAMPLE_RELEASES;
 
 use super::reader::{block, owner, root};
-use crate::fleet::{after_the_readme, eventually, sh};
+use crate::fleet::{after_setup, eventually, sh};
 
 #[test]
 fn guide_for_agent_updates_works_as_written() {
-    after_the_readme("guide-agent-updates", Suite::Trixie, 1, |_, fleet| {
+    after_setup("guide-agent-updates", Suite::Trixie, 1, |_, fleet| {
         let (server, alice) = (&fleet.servers["web-1"], owner(fleet));
         let samples = |script: &str| format!("{SAMPLE_RELEASES}{script}");
         sh(server, &samples("shorten_trials"));

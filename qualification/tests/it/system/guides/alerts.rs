@@ -13,7 +13,7 @@ use lucia_qualification::wait::wait_every;
 use serde_json::json;
 
 use super::reader::{Block, block, finish, lend_program, owner, remove_name_server, root, shorten_heartbeats};
-use crate::fleet::{after_the_readme, assert_exit, eventually, ok, sh};
+use crate::fleet::{after_setup, assert_exit, eventually, ok, sh};
 
 const TEST: &str = "guide-alerts";
 const SETTINGS: &str = "/etc/lucia/connector.toml";
@@ -229,7 +229,7 @@ fn move_to_another_host(fleet: &Quickstart) {
 
 #[test]
 fn guides_lead_to_alerts_records_and_reservations() {
-    after_the_readme(TEST, Suite::Bookworm, 1, |_, fleet| {
+    after_setup(TEST, Suite::Bookworm, 1, |_, fleet| {
         let peers = ok(Peers::new(Some(&fleet.site)));
         let (ntfy, (adguard, port)) = (ok(peers.ntfy()), ok(peers.adguard()));
         let (topic, dig) =

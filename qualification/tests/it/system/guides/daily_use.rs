@@ -15,7 +15,7 @@ use super::reader::{
     CODE, Chapter, add_settings, block, finish, follow_chapters, last_code, owner, read_code_and_fingerprint,
     remove_name_server, root, shorten_heartbeats,
 };
-use crate::fleet::{after_the_readme, assert_exit, eventually, ok, sh};
+use crate::fleet::{after_setup, assert_exit, eventually, ok, sh};
 
 const POLICY: &str = "/etc/lucia/agent-policy.toml";
 const NGINX: &str =
@@ -44,7 +44,7 @@ const CHAPTERS: &[Chapter] = &[
 
 #[test]
 fn guides_for_daily_use_work_as_written() {
-    after_the_readme("daily-use", Suite::Trixie, 2, |lab, fleet| {
+    after_setup("daily-use", Suite::Trixie, 2, |lab, fleet| {
         for server in fleet.servers.values() {
             shorten_heartbeats(server);
             fs::write(server.root().join("etc/systemd/system/nginx.service"), NGINX).unwrap();

@@ -7,7 +7,7 @@ use lucia_qualification::quickstart::{Lab, Quickstart};
 
 use super::reader::{block, finish, follow_chapters, owner, root};
 use crate::common::Scratch;
-use crate::fleet::{after_the_readme, assert_exit, eventually, ok, sh};
+use crate::fleet::{after_setup, assert_exit, eventually, ok, sh};
 
 const EDGE_1: &str = "10.73.0.30";
 /// `announce NAME [TOKEN]` makes a CA and posts it, and `poll NAME [SECRET]` asks about it. Both print the status.
@@ -25,7 +25,7 @@ poll() { call "/$(jq -r .id "$1.json")" -H "Authorization: Bearer ${2:-$(printf 
 
 #[test]
 fn machines_make_first_contact_as_the_guide_says() {
-    after_the_readme("guide-first-contact", Suite::Trixie, 1, |lab, fleet| {
+    after_setup("guide-first-contact", Suite::Trixie, 1, |lab, fleet| {
         owner(fleet).run("luciactl machines close");
         follow_chapters(
             lab,

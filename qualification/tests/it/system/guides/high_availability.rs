@@ -11,7 +11,7 @@ use lucia_qualification::quickstart::Quickstart;
 
 use super::reader::{block, lend_program, owner, remove_name_server, root, shorten_heartbeats};
 use super::site_life::add_newer_repository;
-use crate::fleet::{after_the_readme, assert_exit, eventually, ok, sh};
+use crate::fleet::{after_setup, assert_exit, eventually, ok, sh};
 
 const FOLLOWED_BY_THE_SCENE: [&str; 7] = [
     "high-availability.md#create-the-database",
@@ -29,7 +29,7 @@ const SETTINGS: &str = "/etc/lucia/controller.toml";
 
 #[test]
 fn guide_for_a_standby_works_as_written() {
-    after_the_readme("high-availability", Suite::Bookworm, 2, |lab, fleet| {
+    after_setup("high-availability", Suite::Bookworm, 2, |lab, fleet| {
         assert_relay_is_off(&fleet.site);
         for server in fleet.servers.values() {
             shorten_heartbeats(server);

@@ -9,7 +9,7 @@ use lucia_qualification::packages::Suite;
 use lucia_qualification::quickstart::{Lab, Quickstart, URL};
 
 use super::reader::{Chapter, block, follow_chapters, lend_program, owner, remove_name_server, root};
-use crate::fleet::{after_the_readme, assert_exit, eventually, ok, sh};
+use crate::fleet::{after_setup, assert_exit, eventually, ok, sh};
 
 const TEST: &str = "guide-integrations";
 const CHAPTERS: &[Chapter] =
@@ -17,7 +17,7 @@ const CHAPTERS: &[Chapter] =
 
 #[test]
 fn other_tools_work_as_the_guides_say() {
-    after_the_readme(TEST, Suite::Trixie, 1, |lab, fleet| {
+    after_setup(TEST, Suite::Trixie, 1, |lab, fleet| {
         fleet.servers.insert("web-2".to_owned(), ok(lab.boot("web-2", 20, Suite::Trixie)));
         let alice = owner(fleet);
         alice.run("mkdir -m 700 run .ssh; echo 'export XDG_RUNTIME_DIR=~/run LC_ALL=C.UTF-8' >>.profile");

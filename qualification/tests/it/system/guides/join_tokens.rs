@@ -6,14 +6,14 @@ use lucia_qualification::quickstart::{Lab, Quickstart};
 
 use super::people::add_owners;
 use super::reader::{Shell, block, follow_chapters, last_code, owner, root};
-use crate::fleet::{after_the_readme, assert_exit, eventually, ok, sh};
+use crate::fleet::{after_setup, assert_exit, eventually, ok, sh};
 
 const JOIN: &str = "lucia-node-agent join --token-file /root/token";
 const REFUSED: i32 = 31;
 
 #[test]
 fn servers_join_with_tokens_as_the_guide_says() {
-    after_the_readme("guide-join-tokens", Suite::Trixie, 1, |lab, fleet| {
+    after_setup("guide-join-tokens", Suite::Trixie, 1, |lab, fleet| {
         owner(fleet).run("luciactl machines close");
         follow_chapters(
             lab,

@@ -6,7 +6,7 @@ use lucia_qualification::provisioning::{give_issuer_to_owner, give_token_to_mach
 use lucia_qualification::quickstart::{Lab, Quickstart};
 
 use super::reader::{block, finish, follow_chapters, owner, remove_name_server, root};
-use crate::fleet::{after_the_readme, assert_exit, eventually, ok, sh};
+use crate::fleet::{after_setup, assert_exit, eventually, ok, sh};
 
 const CURRENT: &str = "/var/lib/lucia/credentials/current";
 const JWT: &str = "eyJ9.e30.$(printf secret | base64)";
@@ -18,7 +18,7 @@ const PROBE: &str = r#"ls /sys/class/net | grep -qv '^lo$' && [ "$(id -un)" = lu
 
 #[test]
 fn machines_are_provisioned_as_the_guide_says() {
-    after_the_readme("guide-provisioning", Suite::Trixie, 1, |lab, fleet| {
+    after_setup("guide-provisioning", Suite::Trixie, 1, |lab, fleet| {
         follow_chapters(lab, fleet, &[join_with_a_server_jwt, shut_down_and_allow, issue_certificates]);
     });
 }

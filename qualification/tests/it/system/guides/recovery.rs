@@ -11,7 +11,7 @@ use lucia_qualification::quickstart::{Quickstart, URL};
 use super::people::{FINGERPRINT_PROMPT, start_login};
 use super::reader::{CODE, Shell, block, finish, last_code, owner, remove_name_server, root, shorten_heartbeats};
 use super::site_life::approve_join;
-use crate::fleet::{after_the_readme, assert_exit, eventually, make_owner_keys_cheap_to_unlock, ok, sh, shell_block};
+use crate::fleet::{after_setup, assert_exit, eventually, make_owner_keys_cheap_to_unlock, ok, sh, shell_block};
 
 const SERVICES: &str = "lucia-enrollment-worker lucia-controller";
 const ROOT_KEY: &str = "--root-key /media/usb/lucia/root.key";
@@ -19,7 +19,7 @@ const NEWEST_LOCAL_BACKUP: &str = "$(ls /var/backups/lucia/* | tail -n 1)";
 
 #[test]
 fn site_of_the_readme_survives_losing_its_database() {
-    after_the_readme("default-backup", Suite::Bookworm, 1, |_, fleet| {
+    after_setup("default-backup", Suite::Bookworm, 1, |_, fleet| {
         let (site, key) = (root(&fleet.site), "/etc/lucia/recovery.key");
         let has_finding = "luciactl status | grep 'attention.*backups'";
         eventually(&fleet.site, has_finding);
@@ -55,7 +55,7 @@ fn site_of_the_readme_survives_losing_its_database() {
 /// The scene follows "backup.md#set-up-backups" and "backup.md#restore-the-site".
 #[test]
 fn guides_for_losses_and_thefts_work_as_written() {
-    after_the_readme("recovery", Suite::Bookworm, 3, |lab, fleet| {
+    after_setup("recovery", Suite::Bookworm, 3, |lab, fleet| {
         fleet.servers.values().for_each(shorten_heartbeats);
         ok(reconnect(fleet, &["web-1", "web-2", "web-3"]));
         ok(play(lab, fleet, &Timeline::stderr()));

@@ -11,7 +11,7 @@ use lucia_qualification::wait::wait_every;
 use serde_json::Value;
 
 use super::owner::{luciactl, luciactl_line, on_both_suites};
-use crate::fleet::{after_the_readme, assert_exit, eventually, ok, sh, shell_block};
+use crate::fleet::{after_setup, assert_exit, eventually, ok, sh, shell_block};
 
 const WEB_1: &str = "10.73.0.13";
 const WEB_2: &str = "10.73.0.14";
@@ -132,7 +132,7 @@ fn local_flood_does_not_preserve_a_key(fleet: &Quickstart) {
 /// Outside `make soak`, the story above boots only Debian 13.
 #[test]
 fn join_leaves_socket_activated_sshd_running_on_debian_12() {
-    after_the_readme("keys-socket", Suite::Bookworm, 1, |_, fleet| {
+    after_setup("keys-socket", Suite::Bookworm, 1, |_, fleet| {
         allow_admin(fleet);
         grant(fleet, "alice", "staying", "web-1");
         socket_activated_sshd_survives_a_change(fleet);

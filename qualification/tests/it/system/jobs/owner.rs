@@ -6,14 +6,14 @@ use lucia_qualification::packages::Suite;
 use lucia_qualification::quickstart::{PASSPHRASE, Quickstart};
 use serde_json::Value;
 
-use crate::fleet::{after_the_readme, sh};
+use crate::fleet::{after_setup, sh};
 
 /// Runs a story in a fleet of trixie. `make soak` adds one of bookworm, in parallel, since stories mostly wait.
 pub(crate) fn on_both_suites(name: &str, servers: u8, story: fn(&mut Quickstart)) {
     std::thread::scope(|scope| {
         for suite in rounds(vec![Suite::Trixie], vec![Suite::Bookworm, Suite::Trixie]) {
             scope.spawn(move || {
-                after_the_readme(&format!("{name}-{suite:?}"), suite, servers, |_, fleet| {
+                after_setup(&format!("{name}-{suite:?}"), suite, servers, |_, fleet| {
                     shorten_heartbeats(fleet);
                     story(fleet);
                 });

@@ -4,7 +4,7 @@ use lucia_qualification::packages::Suite;
 use lucia_qualification::quickstart::Quickstart;
 
 use super::publish_packages;
-use crate::fleet::{after_the_readme, eventually, ok, sh};
+use crate::fleet::{after_setup, eventually, ok, sh};
 use crate::system::jobs::agent_updates::{publish_agent, shorten_trials, with_samples};
 
 fn broken_agent_reaches_one_node(fleet: &Quickstart) {
@@ -25,7 +25,7 @@ fn broken_agent_reaches_one_node(fleet: &Quickstart) {
 
 #[test]
 fn rollout_stops_after_the_wave_with_a_failure() {
-    after_the_readme("update-waves", Suite::Trixie, 10, |_, fleet| {
+    after_setup("update-waves", Suite::Trixie, 10, |_, fleet| {
         broken_agent_reaches_one_node(fleet);
         for server in fleet.servers.values() {
             publish_packages(server, "have shop; POSTINST='test $(hostname) != web-2' sample shop 2");
@@ -53,7 +53,7 @@ fn rollout_stops_after_the_wave_with_a_failure() {
 /// The first node has no Docker, so the rollout stops by itself.
 #[test]
 fn stopped_waves_of_a_stack_are_canceled_on_their_nodes() {
-    after_the_readme("stack-cancel", Suite::Trixie, 3, |_, fleet| {
+    after_setup("stack-cancel", Suite::Trixie, 3, |_, fleet| {
         // The terminal wraps long lines.
         let run = |line: &str| ok(ok(fleet.as_owner(line)).finish()).split_whitespace().collect::<Vec<_>>().join(" ");
         // Without Compose, the first wave fails.
