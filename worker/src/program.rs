@@ -1,7 +1,7 @@
 //! Runs another program for one of root's commands, and streams data to or from it. The service starts no program.
 
 use std::ffi::OsStr;
-use std::io::{self, ErrorKind, Read, Write};
+use std::io::{self, BufRead as _, BufReader, ErrorKind, Read, Write};
 use std::process::{Child, Command, Stdio};
 
 use lucia_daemon::failure::Failure;
@@ -53,6 +53,17 @@ impl Program {
             Ok((result, has_ended))
         };
         self.stream_and_wait(stream).map(|(value, _)| value)
+    }
+
+    /// Lets `act` do what the program waits for after its first line. If that fails, the program is killed.
+    pub(crate) fn act_on_first_line(self, act: impl FnOnce(&str) -> Result<(), Failure>) -> Result<(), Failure> {
+        let stream = |child: &mut Child| {
+            let output = child.stdout.as_mut().ok_or_else(|| Failure::new("its output is not a pipe"))?;
+            let mut line = String::new();
+            BufReader::new(output.take(MESSAGES_MAX)).read_line(&mut line)?;
+            Ok((act(&line), line.is_empty()))
+        };
+        self.stream_and_wait(stream).map(drop)
     }
 
     /// Lets `write` write its input, and returns its output. If that fails, the program is killed before its input ends.

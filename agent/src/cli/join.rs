@@ -89,6 +89,10 @@ pub(super) fn run(root: &Root, arguments: &JoinArguments) -> Result<(), Exit> {
         ending => ending.is_some(),
     };
     let former = read_installed_facts(root)?.filter(|_| !is_leaving);
+    if let Some(InstalledFacts { node_id, .. }) = former.clone().filter(|_| *prepare) {
+        fleet.check_same_fleet(root)?;
+        return print_json(&PreparedJoin::Node { node_id });
+    }
     let token = match token_file {
         Some(file) => token::read(file, former.is_some())?,
         None => None,
@@ -104,9 +108,6 @@ pub(super) fn run(root: &Root, arguments: &JoinArguments) -> Result<(), Exit> {
     tpm.check(root)?;
     require_key_survives_restart(root)?;
     block_on(fleet.fetch_and_pin_root(root))??;
-    if let Some(InstalledFacts { node_id, .. }) = former.clone().filter(|_| *prepare) {
-        return print_json(&PreparedJoin::Node { node_id });
-    }
 
     // The daemon locks the state directory. Stopping it also shows early whether systemd responds.
     let is_node = former.is_some() && StateDir::subcommand_holding_lock(root)?.is_some();

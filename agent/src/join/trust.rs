@@ -1,6 +1,8 @@
 //! The controller's address and the root certificate. The root comes from the controller, and is trusted only because
 //! its SHA-256 is the one that root typed.
 
+use std::path::Path;
+
 use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_daemon::text_file;
 use lucia_durable::{DirRules, FileName, Owner, PrivateDir};
@@ -54,6 +56,15 @@ impl FleetAddress {
         Ok(Self { controller: Some(controller), root_sha256: Some(token.fleet), ..self.clone() })
     }
 
+    /// Checks that a node belongs to this fleet, and changes nothing.
+    ///
+    /// # Errors
+    /// [`Failure`], with a fix.
+    pub fn check_same_fleet(&self, root: &Root) -> Result<(), Failure> {
+        let Some(sha256) = &self.root_sha256 else { return Ok(()) };
+        is_pinned_root(root, &Config::load(root)?.root_file, sha256).map(drop)
+    }
+
     /// Points the settings at this fleet. Nothing is written until the controller has presented the expected root.
     ///
     /// # Errors
@@ -67,26 +78,30 @@ impl FleetAddress {
         };
         let former = has_settings.then(|| Config::load(root)).transpose()?;
         let root_file = former.as_ref().map_or_else(|| DEFAULT_ROOT_FILE.into(), |former| former.root_file.clone());
-        let pinned = text_file::read_trimmed(root.join(&root_file.to_string_lossy())).ok();
-        if pinned
-            .as_ref()
-            .is_some_and(|pem| !chain::Root::from_pem(pem).is_ok_and(|existing| existing.sha256() == *sha256))
-        {
-            return Err(Failure::new(format!(
-                "{0} is a different root certificate. Check --root-sha256. To move this machine to another fleet, run \
-                 `lucia-node-agent leave` (with --force if the old site is gone) and `rm {0}` first",
-                root_file.display()
-            )));
-        }
+        let is_pinned = is_pinned_root(root, &root_file, sha256)?;
         let name = self.controller_name.clone().map_or_else(|| host.parse(), Ok)?;
         let proxy = self.proxy.clone().or_else(|| former.as_ref()?.proxy.clone());
         let config = Config { host, port, name, root_file, proxy };
-        if pinned.is_some() && former.as_ref() == Some(&config) {
+        if is_pinned && former.as_ref() == Some(&config) {
             return Ok(());
         }
         let fetched = tls::fetch_root(&config, sha256).await?;
         save(root, &TrustConfig { config: Config { root_file: DEFAULT_ROOT_FILE.into(), ..config }, root: fetched })
     }
+}
+
+/// Returns whether `root_file` exists, and fails if it has another root.
+fn is_pinned_root(root: &Root, root_file: &Path, sha256: &Digest) -> Result<bool, Failure> {
+    let pinned = text_file::read_trimmed(root.join(&root_file.to_string_lossy())).ok();
+    if pinned.as_ref().is_some_and(|pem| !chain::Root::from_pem(pem).is_ok_and(|existing| existing.sha256() == *sha256))
+    {
+        return Err(Failure::new(format!(
+            "{0} is a different root certificate. Check --root-sha256. To move this machine to another fleet, run \
+                 `lucia-node-agent leave` (with --force if the old site is gone) and `rm {0}` first",
+            root_file.display()
+        )));
+    }
+    Ok(pinned.is_some())
 }
 
 /// Writes the root certificate, then the settings.

@@ -19,7 +19,6 @@ use lucia_durable::{DirRules, FileTree, PrivateDir};
 use lucia_people::api::alerts::{AlertsView, ConnectForm};
 use lucia_people::api::calls::PeopleCall;
 use lucia_people::api::host_api::HOST_ANSWER_MAX;
-use lucia_people::api::sign_in::default_page_origin;
 use lucia_people::api::token::TokenSecret;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::pki::chain::Root;
@@ -65,13 +64,9 @@ impl ControllerSettings {
         ControllerUrl { host: self.names.common_name().clone(), port: self.address().port() }
     }
 
-    /// Passkeys work at only this origin. A site without a DNS name has none, and shows its page at its address.
+    /// Where `luciactl page` signs people in.
     fn page_url(&self) -> String {
-        if !self.page_origin.is_empty() {
-            return self.page_origin.clone();
-        }
-        default_page_origin(&self.names, self.address().port())
-            .map_or_else(|| self.url().to_string(), |it| it.to_string())
+        if self.page_origin.is_empty() { self.url().to_string() } else { self.page_origin.clone() }
     }
 }
 

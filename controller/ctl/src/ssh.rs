@@ -5,15 +5,18 @@
 
 use std::fmt;
 use std::io::{self, BufRead as _, BufReader, IsTerminal as _, Read as _, Write as _};
-use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
+use std::net::Shutdown;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
+use std::process::{Child, Command, Stdio};
 use std::str::FromStr;
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
+use lucia_daemon::prompt::prompt_hidden;
 use lucia_proto::base::text::escape;
 
-use crate::keys::passphrase::prompt_hidden;
-use crate::problem::{FAILED, UNAVAILABLE, USAGE, problems};
+use crate::problem::{FAILED, NOT_CONFIRMED, NOT_RUN, UNAVAILABLE, USAGE, problems};
 
 const SCRIPT: &str = include_str!("ssh/root_shell.sh");
 /// The most that is read of a command's output, of its errors, of ssh's messages, and of a login script's.
@@ -21,6 +24,10 @@ const TEXT_MAX: u64 = 256 * 1024;
 const LINES_SHOWN: usize = 12;
 /// A proxy command that outlives ssh keeps the pipe of its messages open.
 const MESSAGES_WAIT: Duration = Duration::from_secs(2);
+/// How long a login may be silent, such as on a home directory that hangs.
+const LOGIN_WAIT: Duration = Duration::from_secs(60);
+/// The same for a command, which the far end stops earlier, and for a login that asks the user.
+const COMMAND_WAIT: Duration = Duration::from_secs(960);
 /// The agent may hold an owner key, so it is never forwarded. The others undo settings that are meant for a shell.
 const OPTIONS: [&str; 7] = [
     "-Tax",
@@ -44,6 +51,8 @@ problems! {
             ["Run this on a terminal, log in as root, or allow the account with NOPASSWD."];
         SudoRefused(to: Destination, messages: String) = "sudo_failed", FAILED, ["sudo refused:\n{messages}"],
             ["Check the password, and that the account may run any command with sudo. Or use root@{}.", to.host()];
+        Cancelled = NOT_CONFIRMED, NOT_RUN, ["no password was entered, so nothing was done"];
+        Silent(to: Destination) = "ssh_failed", UNAVAILABLE, ["the login hangs"], ["Make this work first:\n  ssh {to} sudo true"];
         Lost(messages: String) = "ssh_failed", UNAVAILABLE, ["the ssh connection has ended:\n{messages}"], ["Run the same command again."];
     }
 }
@@ -56,7 +65,12 @@ impl SshError {
                 ["Host key verification failed", "Permission denied"].iter().any(|words| messages.contains(words))
             }
             Self::NeedsPassword => true,
-            Self::Start(_) | Self::NoSudo(_) | Self::SudoRefused(..) | Self::Lost(_) => false,
+            Self::Start(_)
+            | Self::NoSudo(_)
+            | Self::SudoRefused(..)
+            | Self::Cancelled
+            | Self::Silent(_)
+            | Self::Lost(_) => false,
         }
     }
 }
@@ -129,8 +143,8 @@ impl Ended {
 /// The far end exits once this is dropped, after the command that is running.
 pub(crate) struct RootShell {
     ssh: Child,
-    requests: Option<ChildStdin>,
-    replies: BufReader<ChildStdout>,
+    /// Its input and its output. Unlike a pipe, a socket has timeouts.
+    socket: BufReader<UnixStream>,
     messages: Receiver<String>,
 }
 
@@ -141,14 +155,18 @@ impl RootShell {
         let _ = shell.send(&[SCRIPT.as_bytes()]);
         let mut greeting = String::new();
         loop {
-            let line = shell.read_line().unwrap_or_default();
+            let line = match shell.read_line() {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Err(SshError::Silent(to.clone())),
+                line => line.unwrap_or_default(),
+            };
             match line.trim_end() {
-                "lucia-ready" => return Ok(shell),
+                "lucia-ready" => return shell.set_patience(COMMAND_WAIT).map(|()| shell).map_err(SshError::Start),
                 "lucia-no-sudo" => return Err(SshError::NoSudo(to.clone())),
                 "lucia-sudo-refused" => return Err(SshError::SudoRefused(to.clone(), shell.end(""))),
                 // A machine that asks again is not running our script.
                 "lucia-password" if prompts == Prompts::Allowed && !greeting.contains(&line) => {
-                    let password = prompt_hidden(&format!("sudo password of {to}: ")).unwrap_or_default();
+                    let password =
+                        prompt_hidden(&format!("sudo password of {to}: ")).map_err(|_| SshError::Cancelled)?;
                     let _ = shell.send(&[password.as_bytes(), b"\n"]);
                 }
                 "lucia-password" => return Err(SshError::NeedsPassword),
@@ -167,13 +185,23 @@ impl RootShell {
         ssh.args(OPTIONS).args((prompts == Prompts::Refused).then_some("-oBatchMode=yes"));
         // Every login shell passes these quotes on unchanged.
         ssh.args(["--", &to.0, &format!("sh -c 'eval \"$(head -c {})\"'", SCRIPT.len())]);
-        let mut ssh = ssh.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
-        let (replies, mut errors) = ssh.stdout.take().zip(ssh.stderr.take()).ok_or(io::ErrorKind::BrokenPipe)?;
+        let (ours, theirs) = UnixStream::pair()?;
+        ssh.stdin(OwnedFd::from(theirs.try_clone()?)).stdout(OwnedFd::from(theirs));
+        let mut ssh = ssh.stderr(Stdio::piped()).spawn()?;
+        let mut errors = ssh.stderr.take().ok_or(io::ErrorKind::BrokenPipe)?;
         let (sender, messages) = channel();
         std::thread::Builder::new().spawn(move || {
             let _ = sender.send(read_text(&mut errors, TEXT_MAX).unwrap_or_default());
         })?;
-        Ok(Self { requests: ssh.stdin.take(), ssh, replies: BufReader::new(replies), messages })
+        let shell = Self { ssh, socket: BufReader::new(ours), messages };
+        // macOS refuses this if ssh has ended already, and then nothing waits.
+        let _ = shell.set_patience(if prompts == Prompts::Allowed { COMMAND_WAIT } else { LOGIN_WAIT });
+        Ok(shell)
+    }
+
+    fn set_patience(&self, limit: Duration) -> io::Result<()> {
+        let socket = self.socket.get_ref();
+        socket.set_read_timeout(Some(limit)).and_then(|()| socket.set_write_timeout(Some(limit)))
     }
 
     /// Runs one line of shell as root. It finds `input` in the file `$INPUT`.
@@ -182,34 +210,32 @@ impl RootShell {
             self.send(&[format!("{} {command}\n", input.len()).as_bytes(), input]).ok()?;
             let head = self.read_line().ok()?;
             let [status, output, errors] = Vec::from_iter(head.split_whitespace())[..] else { return None };
-            let mut read = |size: &str| read_text(&mut self.replies, size.parse::<u64>().ok()?.min(TEXT_MAX)).ok();
+            let mut read = |size: &str| read_text(&mut self.socket, size.parse::<u64>().ok()?.min(TEXT_MAX)).ok();
             Some(Ended { status: status.parse().ok()?, output: read(output)?, errors: read(errors)? })
         };
         exchange().ok_or_else(|| SshError::Lost(self.end("")))
     }
 
     fn send(&mut self, parts: &[&[u8]]) -> io::Result<()> {
-        let requests = self.requests.as_mut().ok_or(io::ErrorKind::BrokenPipe)?;
-        parts.iter().try_for_each(|part| requests.write_all(part))
+        parts.iter().try_for_each(|part| self.socket.get_mut().write_all(part))
     }
 
     /// Returns an empty text at the end.
     fn read_line(&mut self) -> io::Result<String> {
         let mut line = Vec::new();
-        (&mut self.replies).take(TEXT_MAX).read_until(b'\n', &mut line)?;
+        (&mut self.socket).take(TEXT_MAX).read_until(b'\n', &mut line)?;
         Ok(String::from_utf8_lossy(&line).into_owned())
     }
 
     /// Closes the connection, and returns `output` and what ssh or the machine has complained of.
     fn end(&mut self, output: &str) -> String {
-        self.requests = None;
+        let _ = self.socket.get_ref().shutdown(Shutdown::Write);
         quote_last_lines(&format!("{output}\n{}", self.messages.recv_timeout(MESSAGES_WAIT).unwrap_or_default()))
     }
 }
 
 impl Drop for RootShell {
     fn drop(&mut self) {
-        self.requests = None;
         let _ = self.ssh.kill().and_then(|()| self.ssh.wait());
     }
 }

@@ -2,6 +2,7 @@
 
 use http::{HeaderMap, header};
 use lucia_proto::base::code::Code;
+use lucia_proto::node::registration::FLEET_SERVER_NAME;
 use lucia_proto::owners::owner::PageOrigin;
 use lucia_proto::pki::controller_url::ControllerUrl;
 use lucia_proto::pki::endpoint_names::{EndpointName, EndpointNames};
@@ -46,7 +47,10 @@ impl PageOrigins {
     }
 
     fn first_own(&self) -> ControllerUrl {
-        let dns_name = self.names.iter().find(|name| matches!(name, EndpointName::Dns(_)));
+        let dns_name = self
+            .names
+            .iter()
+            .find(|name| matches!(name, EndpointName::Dns(name) if name.as_str() != FLEET_SERVER_NAME));
         ControllerUrl { host: dns_name.unwrap_or_else(|| self.names.common_name()).clone(), port: self.port }
     }
 

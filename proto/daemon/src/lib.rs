@@ -15,6 +15,7 @@ pub mod log;
 #[cfg(target_os = "linux")]
 pub mod notify;
 pub mod process;
+pub mod prompt;
 pub mod random;
 #[cfg(target_os = "linux")]
 pub mod self_install;

@@ -41,6 +41,14 @@ impl OwnerId {
     }
 }
 
+impl OwnerName {
+    /// Derives a name from a login, which a directory may write as `Alice@example.org`.
+    #[must_use]
+    pub fn from_account(account: &str) -> Option<Self> {
+        account.to_lowercase().split('@').next()?.parse().ok()
+    }
+}
+
 impl PageOrigin {
     /// Returns the relying party id of its passkeys, which is the host (WebAuthn level 2, section 5.1.2).
     #[must_use]

@@ -59,7 +59,7 @@ pub(crate) struct AddArgs {
     #[arg(long, value_name = "NAME")]
     user: Option<String>,
     /// Read the token, the password or the webhook's signing secret from this file, instead of asking
-    #[arg(long, value_name = "FILE", visible_aliases = ["token-file", "password-file"])]
+    #[arg(long, value_name = "FILE")]
     secret_file: Option<PathBuf>,
     /// For email: the server, as smtp://HOST (STARTTLS), smtps://HOST, or smtp+plain://HOST at a private address
     #[arg(long, value_name = "URL", required_if_eq("kind", "email"))]
@@ -109,7 +109,7 @@ impl AddArgs {
             ("--smtp", self.smtp.is_some() && !is_email),
             ("--from", self.from.is_some() && !is_email),
             ("--user", self.user.is_some() && !is_ntfy && !is_email),
-            ("--token", self.token && !is_ntfy && self.kind != Kind::Gotify),
+            ("--token", self.token && !is_ntfy),
             ("--secret-file", self.secret_file.is_some() && self.secret().is_none()),
         ];
         match misplaced.into_iter().find(|(_, is_misplaced)| *is_misplaced) {
@@ -136,7 +136,7 @@ impl AddArgs {
         if let Some(path) = &self.ca_file {
             files.push(("ca", read_file("--ca-file", path)?));
         }
-        let target = match self.target.as_deref().filter(|target| *target != "-") {
+        let target = match self.target.as_deref() {
             Some(target) => self.warn_if_secret(target).to_owned(),
             None => read_secret("URL", "--url-file", self.url_file.as_deref())?,
         };

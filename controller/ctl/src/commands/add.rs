@@ -45,8 +45,10 @@ use crate::trust::{self, WORKER_WAIT};
 /// Below the ten logins that a jump host's sshd lets wait by default.
 const CONNECTING_MAX: usize = 8;
 const WORKING_MAX: usize = 32;
-/// How long a server waits for its certificate, and the same if a second owner has yet to sign.
-const PATIENCE: [Duration; 2] = [Duration::from_secs(90), Duration::from_secs(15)];
+/// How long a server waits for its certificate.
+const PATIENCE: Duration = Duration::from_secs(90);
+/// The same if a second owner has yet to sign: enough for each server to ask.
+const PATIENCE_FOR_SECOND_OWNER: Duration = Duration::from_secs(15);
 
 problems! {
     enum AddError {
@@ -111,6 +113,14 @@ struct Candidate {
     name: Hostname,
     /// Present unless the register has it already.
     new_key: Option<Fingerprint>,
+    /// Whether it has finished joining earlier. Nothing is then run on it.
+    has_joined: bool,
+}
+
+impl Candidate {
+    fn has_other_name(&self) -> bool {
+        self.server.host.name.as_ref().is_some_and(|wanted| *wanted != self.name)
+    }
 }
 
 /// One row of the result.
@@ -144,7 +154,7 @@ impl Report {
         self.hosts.push(HostResult { host: host.to.to_string(), result: "failed", node: None, node_id: None, error });
     }
 
-    fn succeed(&mut self, Candidate { server, id, name, new_key }: Candidate) {
+    fn succeed(&mut self, Candidate { server, id, name, new_key, .. }: Candidate) {
         let (host, result) = (server.host.to.to_string(), if new_key.is_some() { "added" } else { "already a node" });
         self.hosts.push(HostResult { host, result, node: Some(name), node_id: Some(id), error: None });
     }
@@ -180,7 +190,7 @@ pub(super) async fn add_nodes(session: &Session, args: AddArgs) -> Result<(), Fa
 
     spinner::turn_off();
     let mut report = Report::default();
-    let servers = connect(&hosts, &mut report);
+    let servers = connect(&hosts, &mut report)?;
     let prepared = in_parallel(servers, WORKING_MAX, |mut server| (server.prepare(&join, &package), server));
     let trust = trust::refresh(client, me, false).await?;
     let mut candidates = Vec::new();
@@ -191,17 +201,24 @@ pub(super) async fn add_nodes(session: &Session, args: AddArgs) -> Result<(), Fa
             Err(failure) => report.fail(&host, failure),
         }
     }
+    let (existing, candidates): (Vec<_>, Vec<_>) = candidates.into_iter().partition(|it| it.has_joined);
+    if !existing.is_empty() && (!args.ssh_account.is_empty() || existing.iter().any(Candidate::has_other_name)) {
+        print_note(
+            "Nodes that existed keep their names and accounts. To change those, run lucia-node-agent join on them.",
+        );
+    }
     let expected = confirm_admissions(session, me, &candidates, &labels, args.yes).await?;
     let needs_second_owner = trust.roster.policy().effective_rule(OrderKind::Admit) == Rule::TwoOwners;
-    let nodes = join_all(session, me, candidates, expected, (join, needs_second_owner), &mut report).await?;
+    let mut nodes = join_all(session, me, candidates, expected, join, needs_second_owner, &mut report).await?;
+    nodes.extend(existing);
     let labeled = label_new_nodes(session, &nodes, &labels).await;
     nodes.into_iter().for_each(|node| report.succeed(node));
     report.print(session, &hosts).and(labeled)
 }
 
 /// Connects to many at once, and then to those that need a password or have an unknown host key, one after the other.
-fn connect(hosts: &[Host], report: &mut Report) -> Vec<Server> {
-    // Each connection has three pipes. If the limit stays, the hosts beyond it fail and say so.
+fn connect(hosts: &[Host], report: &mut Report) -> Result<Vec<Server>, SshError> {
+    // Each connection has two descriptors. If the limit stays, the hosts beyond it fail and say so.
     let _ = getrlimit(Resource::RLIMIT_NOFILE).and_then(|(_, hard)| setrlimit(Resource::RLIMIT_NOFILE, hard, hard));
     print_note(&format!("Connecting to {}.", pluralize(hosts.len() as u64, "server")));
     let opened = in_parallel(Vec::from_iter(hosts), CONNECTING_MAX, |host| RootShell::open(&host.to, Prompts::Refused));
@@ -212,10 +229,11 @@ fn connect(hosts: &[Host], report: &mut Report) -> Vec<Server> {
             .or_else(|error| if may_ask(&error) { RootShell::open(&host.to, Prompts::Allowed) } else { Err(error) })
         {
             Ok(shell) => servers.push(Server { host: host.clone(), shell }),
+            Err(cancelled @ SshError::Cancelled) => return Err(cancelled),
             Err(error) => report.fail(host, error),
         }
     }
-    servers
+    Ok(servers)
 }
 
 /// Checks what a server has said against the register and the servers before it.
@@ -229,7 +247,7 @@ fn check(
         PreparedJoin::Machine { hostname, fingerprint } => (fingerprint.node_id(), Some((hostname, fingerprint))),
         PreparedJoin::Node { node_id } => (node_id, None),
     };
-    let to = || server.host.to.clone();
+    let (has_joined, to) = (wish.is_none(), || server.host.to.clone());
     if let Some(other) = others.iter().find(|other| other.id == id) {
         return Err(AddError::SameKey(other.server.host.to.clone()).into());
     }
@@ -242,7 +260,7 @@ fn check(
         return Err(AddError::SameName(name, other.server.host.to.clone(), to()).into());
     }
     register.check_name(&id, &name, None, lucia_daemon::clock::now()).map_err(|why| AddError::Name(why, to()))?;
-    Ok(Candidate { server, id, name, new_key })
+    Ok(Candidate { server, id, name, new_key, has_joined })
 }
 
 /// Shows which server becomes which node, and asks once.
@@ -276,12 +294,13 @@ async fn join_all(
     me: &OwnerIdentity,
     candidates: Vec<Candidate>,
     expected: ExpectedMachines,
-    (join, needs_second_owner): (String, bool),
+    join: String,
+    needs_second_owner: bool,
     report: &mut Report,
 ) -> Result<Vec<Candidate>, Failure> {
-    let [usual, short] = PATIENCE;
+    let patience = if needs_second_owner { PATIENCE_FOR_SECOND_OWNER } else { PATIENCE };
     let join_one = move |mut candidate: Candidate| {
-        let joined = candidate.server.join(&join, if needs_second_owner { short } else { usual });
+        let joined = candidate.server.join(&join, patience);
         if joined.is_ok() {
             print_note(&format!("{}: {} is online", candidate.server.host.to, candidate.name));
         }
@@ -319,6 +338,9 @@ async fn join_all(
 
 /// Only a server's own word says which existing node it is, so those are left to the user.
 async fn label_new_nodes(session: &Session, nodes: &[Candidate], labels: &Labels) -> Result<(), Failure> {
+    if labels.is_empty() {
+        return Ok(());
+    }
     let (register, _) = trust::fetch_register(&session.client).await?;
     let lacks_labels = |node: &&Candidate| {
         let own = register.node(&node.id).and_then(|node| node.labels.as_ref());

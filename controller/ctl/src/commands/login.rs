@@ -235,7 +235,7 @@ pub(super) async fn login(invocation: &Invocation, args: Login) -> Result<(), Fa
 }
 
 fn account_name() -> Option<OwnerName> {
-    nix::unistd::User::from_uid(nix::unistd::getuid()).ok()??.name.to_lowercase().parse().ok()
+    OwnerName::from_account(&nix::unistd::User::from_uid(nix::unistd::getuid()).ok()??.name)
 }
 
 /// Returns the first of the site's URLs at which its controller answers, or the failure at the first.

@@ -1,13 +1,12 @@
 //! Reads the passphrase of an owner key from the terminal without echo, or from a file. Never from an argument or the
 //! environment, which others can see.
 
-use std::fs::{File, OpenOptions};
-use std::io::{self, Read as _, Write as _};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use lucia_daemon::prompt::{self, PromptError};
 use lucia_daemon::text_file;
-use nix::sys::termios::{LocalFlags, SetArg, Termios, tcgetattr, tcsetattr};
 use zeroize::Zeroizing;
 
 use crate::files::{self, FileError};
@@ -17,7 +16,6 @@ use crate::problem::{CONFIG, NOT_RUN, USAGE, problems};
 const BYTES_MAX: usize = 1024;
 /// The minimum length of a new passphrase, in characters.
 const CHARS_MIN: usize = 8;
-const TERMINAL: &str = "/dev/tty";
 
 problems! {
     pub(crate) enum PassphraseError {
@@ -113,106 +111,11 @@ impl PassphraseSource {
     }
 }
 
-/// Restores the terminal settings on drop.
-struct NoEchoGuard {
-    terminal: File,
-    before: Termios,
-}
-
-impl NoEchoGuard {
-    /// Turns off echo and line buffering. Ctrl-C is read as a byte, so that it cannot end the process before echo is
-    /// restored.
-    fn disable_echo(terminal: File) -> io::Result<Self> {
-        let before = tcgetattr(&terminal)?;
-        let mut quiet = before.clone();
-        quiet.local_flags.remove(LocalFlags::ECHO | LocalFlags::ICANON | LocalFlags::ISIG);
-        tcsetattr(&terminal, SetArg::TCSAFLUSH, &quiet)?;
-        Ok(Self { terminal, before })
-    }
-}
-
-impl Drop for NoEchoGuard {
-    fn drop(&mut self) {
-        let _ = tcsetattr(&self.terminal, SetArg::TCSAFLUSH, &self.before);
-        let _ = self.terminal.write_all(b"\n");
-    }
-}
-
-pub(crate) fn prompt_hidden(prompt: &str) -> Result<Zeroizing<String>, PassphraseError> {
-    let terminal = OpenOptions::new().read(true).write(true).open(TERMINAL).map_err(PassphraseError::NoTerminal)?;
-    let mut quiet = NoEchoGuard::disable_echo(terminal).map_err(PassphraseError::NoTerminal)?;
-    quiet.terminal.write_all(prompt.as_bytes()).map_err(PassphraseError::NoTerminal)?;
-    let mut line = LineBuffer::new();
-    loop {
-        let mut byte = [0];
-        quiet.terminal.read_exact(&mut byte).map_err(|error| match error.kind() {
-            io::ErrorKind::UnexpectedEof => PassphraseError::Cancelled,
-            _ => PassphraseError::NoTerminal(error),
-        })?;
-        if let Some(done) = line.push_byte_and_take_line(byte[0])? {
-            return Ok(done);
-        }
-    }
-}
-
-/// A line being typed.
-struct LineBuffer(Zeroizing<Vec<u8>>);
-
-impl LineBuffer {
-    fn new() -> Self {
-        // Allocate up front, because reallocating would leave copies of the secret behind.
-        Self(Zeroizing::new(Vec::with_capacity(BYTES_MAX + 1)))
-    }
-
-    /// Processes one byte, and returns the line once it is complete.
-    fn push_byte_and_take_line(&mut self, byte: u8) -> Result<Option<Zeroizing<String>>, PassphraseError> {
-        match byte {
-            b'\r' | b'\n' => {
-                let text = std::str::from_utf8(&self.0).map_err(|_| PassphraseError::Cancelled)?;
-                return Ok(Some(Zeroizing::new(text.to_owned())));
-            }
-            3 | 4 => return Err(PassphraseError::Cancelled),
-            // Backspace: remove all bytes of the last character.
-            8 | 127 => while self.0.pop().is_some_and(|byte| byte & 0xc0 == 0x80) {},
-            // Ctrl-U: clear the line.
-            21 => self.0.clear(),
-            _ if self.0.len() >= BYTES_MAX => return Err(PassphraseError::TooLong),
-            byte => self.0.push(byte),
-        }
-        Ok(None)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn type_in(bytes: &[u8]) -> Result<Option<String>, PassphraseError> {
-        let mut line = LineBuffer::new();
-        for byte in bytes {
-            if let Some(done) = line.push_byte_and_take_line(*byte)? {
-                return Ok(Some(done.to_string()));
-            }
-        }
-        Ok(None)
-    }
-
-    #[test]
-    fn line_editing_works_as_in_a_terminal() {
-        for (bytes, want) in [
-            (&b"secret\n"[..], Some("secret")),
-            (b"secret", None),
-            (b"sx\x7fecret\r", Some("secret")),
-            ("sé\x7fecret\n".as_bytes(), Some("secret")),
-            (b"\x7f\x7fa\n", Some("a")),
-            (b"wrong\x15right\n", Some("right")),
-            (b"\n", Some("")),
-        ] {
-            assert_eq!(type_in(bytes).unwrap().as_deref(), want, "{bytes:?}");
-        }
-        for end in [3, 4] {
-            assert!(matches!(type_in(&[b'a', end]), Err(PassphraseError::Cancelled)), "{end}");
-        }
-        assert!(matches!(type_in(&[b'a'; BYTES_MAX + 1]), Err(PassphraseError::TooLong)));
+fn prompt_hidden(text: &str) -> Result<Zeroizing<String>, PassphraseError> {
+    match prompt::prompt_hidden(text) {
+        Ok(line) if line.len() <= BYTES_MAX => Ok(line),
+        Ok(_) | Err(PromptError::TooLong) => Err(PassphraseError::TooLong),
+        Err(PromptError::Cancelled) => Err(PassphraseError::Cancelled),
+        Err(PromptError::NoTerminal(error)) => Err(PassphraseError::NoTerminal(error)),
     }
 }

@@ -17,7 +17,6 @@ use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::{Assertion, AssertionError, verify_assertion};
 use lucia_proto::owners::owner::{CredentialId, OwnerName, PageOrigin, Role};
 use lucia_proto::pki::controller_url::ControllerUrl;
-use lucia_proto::pki::endpoint_names::{EndpointName, EndpointNames};
 use lucia_proto::pki::key::VerificationCode;
 use lucia_proto::pki::passkey_key::{BadPasskeyKey, PasskeyKey};
 use lucia_proto::pki::signed::{from_base64, to_base64};
@@ -35,17 +34,6 @@ pub const SESSION_COOKIE: &str = "__Host-lucia-session";
 pub const LINK_LIFETIME: Duration = Duration::from_secs(120);
 /// Unused links per person; a further one ends the oldest.
 pub const LINKS_PER_OWNER_MAX: usize = 4;
-
-/// Returns the page's origin for a controller without `page-origin`, or `None` if it has no DNS name: passkeys are
-/// bound to names, never to addresses.
-#[must_use]
-pub fn default_page_origin(names: &EndpointNames, port: u16) -> Option<PageOrigin> {
-    let port = if port == 443 { String::new() } else { format!(":{port}") };
-    names.iter().find_map(|name| match name {
-        EndpointName::Dns(name) => format!("https://{name}{port}").parse().ok(),
-        EndpointName::Ip(_) => None,
-    })
-}
 
 /// Returns the challenge that a passkey signs to sign in: the SHA-256 of prefix, id and nonce, one per line.
 #[must_use]

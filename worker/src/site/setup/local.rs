@@ -3,7 +3,6 @@
 //! It runs the commands that people would, and carries each fingerprint from one to the other. The owner key is made by
 //! luciactl under the user's own account, so neither it nor its passphrase passes through this process.
 
-use std::io::{BufRead as _, BufReader};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -21,7 +20,9 @@ use serde_json::Value;
 
 use super::host::SiteHost;
 use super::programs::run_program;
-use crate::command::console::{print, to_failure};
+use crate::command::console::print;
+use crate::command::state::read_roster;
+use crate::command::user::as_state_dir_owner;
 use crate::program::Program;
 use crate::site::services::{WORKER, controller_urls};
 
@@ -64,9 +65,8 @@ impl LocalOwner {
         let uid = std::env::var_os("SUDO_UID").and_then(|uid| uid.to_str()?.parse().ok()).unwrap_or(0);
         let user = User::from_uid(Uid::from_raw(uid))?.filter(|user| user.dir.is_dir());
         let user = user.ok_or_else(|| Exit::failed(format!("user {uid} has no home directory for an owner key")))?;
-        // An account from a directory may be named alice@example.org.
-        let name = user.name.to_lowercase().split('@').next().and_then(|name| name.parse().ok());
-        let name = name.map_or_else(|| "admin".parse().map_err(|_| Exit::failed("no name for the owner")), Ok)?;
+        let name = OwnerName::from_account(&user.name).or_else(|| "admin".parse().ok());
+        let name = name.ok_or_else(|| Exit::failed("no name for the owner"))?;
         Ok(Self { user, name, passphrase_file: passphrase_file.map(std::path::absolute).transpose()? })
     }
 
@@ -98,13 +98,23 @@ impl LocalOwner {
     pub(super) fn log_in(&self, host: &SiteHost) -> Result<(), Exit> {
         let (url, root) = (self.url(host)?.to_string(), host.read_root_certificate()?.sha256().to_string());
         let login = self.luciactl(&["--json", "login", &url, "--name", self.name.as_str(), "--root-sha256", &root]);
+        let roster = as_state_dir_owner(&host.config, || read_roster(&host.config))?;
+        // They are an owner on another computer, or have lost their key here.
+        let is_known = roster.is_some_and(|roster| roster.roster().owners.iter().any(|owner| owner.name == self.name));
         // It shows its fingerprint, and ends once that is in the roster.
-        Ok(login.read_output(|output| {
-            let mut line = String::new();
-            BufReader::new(output).read_line(&mut line)?;
-            let key = serde_json::from_str::<PendingLogin>(&line)?.fingerprint;
-            let (code, key) = (key.verification_code().to_string(), key.to_string());
-            run_program(WORKER, &[&"owner", &"approve", &code, &"--fingerprint", &key]).map_err(to_failure)
+        Ok(login.act_on_first_line(|line| {
+            let key = serde_json::from_str::<PendingLogin>(line)?.fingerprint;
+            let mut approve = Program::new(std::env::current_exe()?);
+            approve.name = WORKER.to_owned();
+            approve.command.args([
+                "owner",
+                "approve",
+                key.verification_code().as_str(),
+                "--fingerprint",
+                &key.to_string(),
+            ]);
+            approve.command.args(["--for", self.name.as_str()].into_iter().filter(|_| is_known));
+            approve.run().map(drop)
         })?)
     }
 

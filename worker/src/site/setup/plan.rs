@@ -154,9 +154,14 @@ pub(super) fn plan_setup(args: &SetupArgs, settings_path: &Path) -> Result<(Site
     steps.push(SetupStep::Start(WORKER));
     steps.extend(has_controller.then_some(SetupStep::Await));
     steps.extend(plan_first_backup(&host));
-    // One that was set up before, perhaps on another host, is the operator's.
-    let has_connector = !host.has_fleet() && has_controller && run_program(CONNECTOR, &[&"--version"]).is_ok();
-    steps.extend(has_connector.then_some(SetupStep::StartConnector));
+    // A fleet in use may have its connector on another host, which this would replace.
+    if has_controller
+        && !settings_path.with_file_name("connector.credentials").exists()
+        && run_program(CONNECTOR, &[&"--version"]).is_ok()
+        && !(host.has_fleet() && is_fleet_in_use(settings_path)?)
+    {
+        steps.push(SetupStep::StartConnector);
+    }
     Ok((host, steps))
 }
 

@@ -13,24 +13,8 @@ const PACKAGE: &str = "lucia-node-agent";
 /// How every `.deb` begins.
 const MAGIC: &[u8] = b"!<arch>\ndebian-binary";
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Architecture {
-    Amd64,
-    Arm64,
-}
-
-impl Architecture {
-    pub(super) fn from_name(name: &str) -> Option<Self> {
-        [Self::Amd64, Self::Arm64].into_iter().find(|known| known.name() == name)
-    }
-
-    pub(super) const fn name(self) -> &'static str {
-        match self {
-            Self::Amd64 => "amd64",
-            Self::Arm64 => "arm64",
-        }
-    }
-}
+/// Those that the agent is built for, as dpkg names them.
+pub(super) const ARCHITECTURES: [&str; 2] = ["amd64", "arm64"];
 
 /// A package, or what apt said.
 type Download = Result<Arc<[u8]>, String>;
@@ -39,7 +23,7 @@ pub(super) enum AgentPackage {
     /// The user vouches for this file.
     File(Arc<[u8]>),
     /// apt checks each against its repository's signature. It is asked once, and only for what a host needs.
-    Apt(Mutex<BTreeMap<Architecture, Download>>),
+    Apt(Mutex<BTreeMap<&'static str, Download>>),
 }
 
 impl AgentPackage {
@@ -51,7 +35,7 @@ impl AgentPackage {
         }
     }
 
-    pub(super) fn for_architecture(&self, architecture: Architecture) -> Download {
+    pub(super) fn for_architecture(&self, architecture: &'static str) -> Download {
         match self {
             Self::File(bytes) => Ok(Arc::clone(bytes)),
             Self::Apt(downloads) => {
@@ -63,14 +47,14 @@ impl AgentPackage {
     }
 }
 
-fn download(architecture: Architecture) -> std::io::Result<Arc<[u8]>> {
+fn download(architecture: &str) -> std::io::Result<Arc<[u8]>> {
     let dir = nix::unistd::mkdtemp(&std::env::temp_dir().join("luciactl-XXXXXX"))?;
     #[expect(clippy::disallowed_methods, reason = "apt knows the repository and its key")]
     let mut apt = Command::new("apt-get");
     // The architecture may be foreign to this computer, whose cache must not learn of it.
-    apt.arg(format!("-oAPT::Architectures::={}", architecture.name()));
+    apt.arg(format!("-oAPT::Architectures::={architecture}"));
     apt.args(["-oDir::Cache::pkgcache=", "-oDir::Cache::srcpkgcache=", "-qq", "download"]);
-    apt.arg(format!("{PACKAGE}:{}", architecture.name())).current_dir(&dir).stdin(Stdio::null());
+    apt.arg(format!("{PACKAGE}:{architecture}")).current_dir(&dir).stdin(Stdio::null());
     let downloaded = apt.output().and_then(|output| match fs::read_dir(&dir)?.next() {
         Some(entry) if output.status.success() => Ok(fs::read(entry?.path())?.into()),
         _ => Err(std::io::Error::other(String::from_utf8_lossy(&output.stderr))),

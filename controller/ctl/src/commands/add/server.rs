@@ -8,7 +8,7 @@ use lucia_proto::base::limits::JSON_DEPTH_MAX;
 use lucia_proto::node::prepared_join::PreparedJoin;
 
 use super::hosts::Host;
-use super::package::{AgentPackage, Architecture};
+use super::package::{ARCHITECTURES, AgentPackage};
 use crate::output::print_note;
 use crate::problem::{FAILED, problems};
 use crate::ssh::{Ended, RootShell, SshError};
@@ -65,10 +65,12 @@ impl Server {
     fn install(&mut self, package: &AgentPackage) -> Result<(), ServerError> {
         print_note(&format!("{}: installing the agent", self.host.to));
         let answer = self.run("dpkg --print-architecture", &[])?;
-        let architecture =
-            Architecture::from_name(answer.output.trim()).ok_or_else(|| ServerError::Unsupported(answer.messages()))?;
+        let architecture = ARCHITECTURES
+            .into_iter()
+            .find(|known| *known == answer.output.trim())
+            .ok_or_else(|| ServerError::Unsupported(answer.messages()))?;
         let bytes = package.for_architecture(architecture);
-        let installed = self.run(INSTALL, &bytes.map_err(|why| ServerError::NoPackage(architecture.name(), why))?)?;
+        let installed = self.run(INSTALL, &bytes.map_err(|why| ServerError::NoPackage(architecture, why))?)?;
         if installed.status == 0 { Ok(()) } else { Err(ServerError::Install(installed.messages())) }
     }
 

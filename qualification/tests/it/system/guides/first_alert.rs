@@ -33,7 +33,7 @@ fn one_command_gives_a_first_alert_or_changes_nothing() {
                 (1, format!("echo SECRET | lucia-connector add gotify {}/a/b/c", ntfy.url), "404"),
                 (78, "echo http://192.0.2.1/SECRET | lucia-connector add slack".to_owned(), "TLS"),
                 (78, format!("echo SECRET | lucia-connector add webhook {topic}"), "whsec_"),
-                (1, format!("lucia-connector add ntfy {topic} --token-file SECRET"), "--secret-file"),
+                (1, format!("lucia-connector add ntfy {topic} --secret-file SECRET"), "--secret-file"),
                 (1, "lucia-connector add discord </dev/null".to_owned(), "--url-file"),
                 (1, format!("runuser -u lucia-controller -- lucia-connector add ntfy {topic}"), "sudo"),
                 (1, "lucia-connector remove other".to_owned(), "list"),

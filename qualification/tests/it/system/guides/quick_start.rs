@@ -51,7 +51,12 @@ fn quick_start_gives_three_nodes_and_can_be_repeated() {
         let state = "luciactl --json account owners; lucia-enrollment-worker owner pending; luciactl orders | wc -l";
         let before = sh(site, state);
         alice(site).run("env sudo lucia-enrollment-worker setup --local");
-        let again = alice(site).run("luciactl nodes add admin@web-1 admin@web-2");
+        let agent =
+            "cat /etc/lucia/agent.toml /etc/lucia/agent-policy.toml; systemctl show -P MainPID lucia-node-agent";
+        let agent_before = sh(&fleet.servers[0], agent);
+        let again =
+            alice(site).run("luciactl nodes add x=admin@web-1 admin@web-2 --ssh-account admin --url https://y:1");
+        assert_eq!(sh(&fleet.servers[0], agent), agent_before);
         assert!(again.matches("already a node").count() == 2 && !again.contains("Type yes"), "{again}");
         assert_eq!(sh(site, state), before);
 
@@ -63,6 +68,8 @@ fn quick_start_gives_three_nodes_and_can_be_repeated() {
         block("deployment.md#add-a-dns-name").run(root(site));
         alice(site).run("env sudo lucia-enrollment-worker setup --local --name site.example.org");
         assert!(alice(site).run("luciactl exec --all -c hostname").contains("web-2"));
+        // Without her key, she gets another.
+        alice(site).run("luciactl lock; mv .config/lucia lost; sudo lucia-enrollment-worker setup --local");
         log_in_from_another_computer(lab, &fleet);
     });
 }
