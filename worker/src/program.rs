@@ -17,7 +17,7 @@ pub(crate) struct Program {
     /// What errors call it.
     pub(crate) name: String,
     /// Replaces its message if it fails.
-    pub(crate) explain_failure: fn(&str) -> Option<&'static str>,
+    pub(crate) explain_failure: fn(&str) -> Option<String>,
     kill_signal: Signal,
 }
 
@@ -102,7 +102,7 @@ impl Program {
             let messages = output + &errors.join().unwrap_or_default();
             let messages = if messages.is_empty() { status.to_string() } else { messages };
             let lines: Vec<String> = messages.lines().map(escape).collect();
-            let explained = (self.explain_failure)(&messages).map(str::to_owned);
+            let explained = (self.explain_failure)(&messages);
             Err(Failure::new(explained.unwrap_or_else(|| format!("{} failed: {}", self.name, lines.join("\n")))))
         })
     }

@@ -39,6 +39,10 @@ pub(crate) async fn add(args: &AddArgs) -> Result<String, Exit> {
     let former = if Path::new(DEFAULT_FILE).exists() { read_settings()? } else { first_settings };
     let known = edit::receivers(&former).or_failed(DEFAULT_FILE)?;
     let name = args.name.clone().map_or_else(|| choose_name(&known, &receiver), Ok)?;
+    if known.get(name.as_str()).is_some_and(|other| other.get(receiver.kind).is_none()) {
+        let advice = format!("Choose another --name, or first run: sudo lucia-connector remove {name}");
+        return Err(Exit::failed(format!("{name} is a receiver of another kind. {advice}")));
+    }
     for (setting, _) in &receiver.files {
         receiver.settings.insert(format!("{setting}-file"), own_file(&name, setting).to_string_lossy().as_ref().into());
     }

@@ -72,10 +72,13 @@ fn exit_status_for_code(code: Code) -> u8 {
 fn socket_hint(err: &io::Error) -> &'static str {
     match err.kind() {
         io::ErrorKind::NotFound => {
-            "on your own computer or a standby, run luciactl login first; on the controller's host, run systemctl start \
-             lucia-controller (the first time, lucia-enrollment-worker setup)"
+            "To make a site on this host, run sudo lucia-enrollment-worker setup --local. To use one on another, run luciactl \
+             login. If this host has a site, run systemctl start lucia-controller."
         }
-        io::ErrorKind::PermissionDenied => "run it as root or as the controller's user: sudo luciactl ...",
+        io::ErrorKind::PermissionDenied => {
+            "You have no owner key here. Run sudo luciactl ..., or get one with luciactl login or sudo \
+             lucia-enrollment-worker setup --local."
+        }
         _ => {
             "start it with systemctl start lucia-controller. If it runs, it is a standby or waits for its database: \
              see systemctl status lucia-controller"

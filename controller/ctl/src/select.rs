@@ -27,7 +27,7 @@ problems! {
         UnknownNode(text: String) = "not_found", NOT_FOUND, ["unknown node \"{}\"", escape(text)], ["see luciactl nodes"];
         NoMatch(labels: Labels) = "not_found", NOT_FOUND, ["no node has the label {labels}"],
             ["see luciactl nodes, or set it with luciactl nodes label NODE {labels}"];
-        NoNodes = "not_found", NOT_FOUND, ["the fleet has no nodes"], ["add one with luciactl machines approve"];
+        NoNodes = "not_found", NOT_FOUND, ["the fleet has no nodes"], ["add one with luciactl nodes add USER@HOST"];
         AllLeaving = "not_found", NOT_FOUND, ["every chosen node is leaving the fleet"], ["see luciactl nodes"];
         Unconfirmed(nodes: String) = "label_unconfirmed", USAGE, ["no owner has signed the labels of {nodes} yet."],
             ["Read and sign them once with: luciactl nodes label --confirm"];

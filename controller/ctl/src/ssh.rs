@@ -52,8 +52,8 @@ problems! {
         SudoRefused(to: Destination, messages: String) = "sudo_failed", FAILED, ["sudo refused:\n{messages}"],
             ["Check the password, and that the account may run any command with sudo. Or use root@{}.", to.host()];
         Cancelled = NOT_CONFIRMED, NOT_RUN, ["no password was entered, so nothing was done"];
-        Silent(to: Destination) = "ssh_failed", UNAVAILABLE, ["the login hangs"], ["Make this work first:\n  ssh {to} sudo true"];
-        Lost(messages: String) = "ssh_failed", UNAVAILABLE, ["the ssh connection has ended:\n{messages}"], ["Run the same command again."];
+        Silent(to: Destination) = "ssh_failed", UNAVAILABLE, ["the login hangs, perhaps in a login script that reads its input"], ["Make this work first:\n  ssh {to} sudo true"];
+        Lost(messages: String) = "ssh_failed", UNAVAILABLE, ["the ssh connection has ended:\n{messages}"], ["Fix that, and run the same command again."];
     }
 }
 

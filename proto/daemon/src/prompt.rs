@@ -70,6 +70,11 @@ pub fn prompt_hidden(prompt: &str) -> Result<Zeroizing<String>, PromptError> {
     }
 }
 
+/// Says why a question is repeated, where it was asked.
+pub fn print_on_terminal(line: &str) {
+    let _ = OpenOptions::new().write(true).open(TERMINAL).and_then(|mut terminal| writeln!(terminal, "{line}"));
+}
+
 /// A line being typed.
 struct LineBuffer(Zeroizing<Vec<u8>>);
 

@@ -111,7 +111,7 @@ pub fn encrypt(
     age.command.args(["--recipients-file", &format!("/dev/fd/{}", recipients.as_raw_fd())]).stdout(output.try_clone()?);
     age.explain_failure = |message| {
         let is_full = message.contains("no space left") || message.contains("quota exceeded");
-        is_full.then_some("the disk for backups has no space left; make room on it")
+        is_full.then(|| "the disk for backups has no space left; make room on it".to_owned())
     };
     // No program that `write` starts may inherit the pipe.
     let close_and_write = |input: &mut dyn Write| {
@@ -139,12 +139,12 @@ pub fn decrypt<T>(
     age.command.args(["--decrypt", "--identity", &format!("/dev/fd/{}", key.as_raw_fd())]);
     age.command.stdin(File::open(file).or_failed("cannot open it")?);
     age.explain_failure = |message| match message {
-        _ if message.contains("no identity matched") => Some("it was encrypted for another recovery key"),
+        _ if message.contains("no identity matched") => Some("it was encrypted for another recovery key".to_owned()),
         // Its message could quote the key.
         _ if message.contains("age: error: reading") => {
-            Some("--key is not a file with a recovery key (AGE-SECRET-KEY-1...)")
+            Some("--key is not a file with a recovery key (AGE-SECRET-KEY-1...)".to_owned())
         }
-        _ => Some("it is truncated or modified, or is not encrypted with age"),
+        _ => Some("it is truncated or modified, or is not encrypted with age".to_owned()),
     };
     age.read_output(|output| {
         drop(key);

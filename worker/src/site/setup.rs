@@ -58,7 +58,13 @@ pub(crate) fn run(args: &SetupArgs, settings_path: &Path) -> VerbResult {
     // So that the first backup has the owner and the node.
     steps.sort_by_key(|step| matches!(step, SetupStep::BackUp));
     for (step, number) in steps.iter().zip(1..) {
-        print(&format!("[{number}/{}] {step}\n", steps.len()));
+        // Someone who starts with --local needs none of the words in the other steps.
+        match step {
+            _ if !args.local || args.dry_run => print(&format!("[{number}/{}] {step}\n", steps.len())),
+            SetupStep::LogIn(_) | SetupStep::Join(_) => print(&format!("{step}.\n")),
+            _ if number == 1 => print("Set up the site.\n"),
+            _ => {}
+        }
         if !args.dry_run {
             step.run(&host).map_err(|exit| {
                 Exit::new(exit.code, format!("{}\nOnce that is fixed, run the same setup command again.", exit.message))

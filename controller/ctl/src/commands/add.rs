@@ -53,11 +53,13 @@ const PATIENCE_FOR_SECOND_OWNER: Duration = Duration::from_secs(15);
 problems! {
     enum AddError {
         SameKey(other: Destination) = "same_key", FAILED, ["it has the same key as {other}"],
-            ["If it is a copy of that machine, run lucia-node-agent rekey on it. Otherwise list it once."];
+            ["List each machine once. If it is a copy of that one, run lucia-node-agent rekey on it."];
         SameName(name: Hostname, other: Destination, to: Destination) = "name_unavailable", FAILED, ["{other} is named {name} too"],
             ["Give it a name of its own:\n  luciactl nodes add NAME={to}"];
-        Name(why: NameRefusal, to: Destination) = "name_unavailable", FAILED, ["{why}"],
-            ["To choose a name:\n  luciactl nodes add NAME={to}\nTo replace a node, run lucia-node-agent join there and luciactl machines approve here."];
+        Name(why: NameRefusal, to: Destination) = "name_unavailable", FAILED, ["{why}"], ["To give it one:\n  luciactl nodes add NAME={to}"];
+        NameInUse(name: Hostname, what: &'static str, to: Destination) = "name_unavailable", FAILED, ["{name} is the name of {what}"],
+            ["To choose another:\n  luciactl nodes add NAME={to}\nTo replace that node with this server, run luciactl machines approve \
+              here, and the command that it prints there."];
         Barred = "node_removed", FAILED, ["its key was removed from the fleet, or belongs to no node in the register"],
             ["Run lucia-node-agent leave on it, and add it again. It then needs another name, or luciactl machines approve."];
         SecondOwner = "job_pending", FAILED, ["its approval is signed, and needs a second owner"],
@@ -259,7 +261,11 @@ fn check(
     if let Some(other) = others.iter().find(|other| other.name == name && new_key.is_some()) {
         return Err(AddError::SameName(name, other.server.host.to.clone(), to()).into());
     }
-    register.check_name(&id, &name, None, lucia_daemon::clock::now()).map_err(|why| AddError::Name(why, to()))?;
+    register.check_name(&id, &name, None, lucia_daemon::clock::now()).map_err(|why| match why {
+        NameRefusal::Taken { name, .. } => AddError::NameInUse(name, "another node", to()),
+        NameRefusal::Removed { name, .. } => AddError::NameInUse(name, "a removed node", to()),
+        why => AddError::Name(why, to()),
+    })?;
     Ok(Candidate { server, id, name, new_key, has_joined })
 }
 

@@ -19,10 +19,10 @@ use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::{APPLICATION_LIFETIME, SSH_KEY_LINE_MAX};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::owners::application::Application;
-use lucia_proto::owners::owner::{self, Owner, OwnerName};
+use lucia_proto::owners::owner::{self, KeyUse, Owner, OwnerName};
 use lucia_proto::pki::chain::Root;
 use lucia_proto::pki::controller_url::ControllerUrl;
-use lucia_proto::pki::key::{Fingerprint, PrivateKey, VerificationCode};
+use lucia_proto::pki::key::{Fingerprint, NodePublicKey, PrivateKey, VerificationCode};
 use serde::Serialize;
 use tokio::time::Instant;
 
@@ -198,6 +198,10 @@ pub(super) async fn login(invocation: &Invocation, args: Login) -> Result<(), Fa
     let own = owner::verification_code(me.key.public());
     let applied = submit_application(&me, &application, &own).await?;
     me.record_application().map_err(ContextError::File)?;
+    // Before the context is saved, so that a mistyped name does not block the corrected command.
+    if let Some(site) = &mut site {
+        site.approve(&me.key.public().fingerprint(), args.further_key_of.as_ref()).await?;
+    }
     config.contexts.contexts.insert(name.clone(), entry);
     config.contexts.current = Some(name.clone());
     config.save()?;
@@ -214,9 +218,8 @@ pub(super) async fn login(invocation: &Invocation, args: Login) -> Result<(), Fa
     }
     let pending =
         PendingLogin { context: &name, verification_code: own.clone(), fingerprint, expires_at: applied.expires_at };
-    if let Some(mut site) = site {
-        site.approve(&fingerprint, args.further_key_of.as_ref()).await?;
-        out.print(&pending, || format!("Your owner key is approved. Now using context {name}.\n"))?;
+    if site.is_some() {
+        out.print(&pending, || format!("Your owner key {own} is approved. Now using context {name}.\n"))?;
     } else {
         out.print(&pending, || application_message(&name, &own_name, &own, &fingerprint, applied.expires_at))?;
     }
@@ -227,7 +230,7 @@ pub(super) async fn login(invocation: &Invocation, args: Login) -> Result<(), Fa
     if args.via.is_none() {
         print_note("Waiting for approval. Ctrl-C is safe: the request stays open.");
     }
-    print_note(&approval_message(&wait_for_approval(&client, &own_name).await?));
+    print_note(&approval_message(&wait_for_approval(&client, &own_name).await?, &own));
     if let Some(me) = client.identity().filter(|_| !out.json) {
         me.try_auto_start_session().await;
     }
@@ -388,12 +391,22 @@ fn application_message(
     out
 }
 
-fn approval_message(owner: &Owner) -> String {
+fn approval_message(owner: &Owner, own_key: &VerificationCode) -> String {
     let next = match owner.role {
         owner::Role::Owner => "To add servers: luciactl nodes add USER@HOST",
         owner::Role::Viewer => "To see the servers: luciactl nodes",
     };
-    format!("You are in the roster as {}, {}. {next}", owner.name, role_name(owner.role))
+    let mut message = format!("You are in the roster as {}, {}. {next}", owner.name, role_name(owner.role));
+    let keys = owner.keys.iter().filter(|key| key.key_use == KeyUse::OwnerKey);
+    let codes =
+        keys.filter_map(|key| Some(owner::verification_code(&NodePublicKey::from_pem(&key.public_key_pem).ok()?)));
+    for (code, number) in codes.filter(|code| code != own_key).zip(0..) {
+        if number == 0 {
+            message.push_str("\nYour other keys still work. To revoke one for good, run on the site's host:");
+        }
+        let _ = write!(message, "\n  sudo lucia-enrollment-worker owner remove {} --key {code}", owner.name);
+    }
+    message
 }
 
 #[cfg(test)]

@@ -50,7 +50,7 @@ pub(super) async fn list_nodes(session: &Session, choice: NodeChoice) -> Result<
         if out.json || view.nodes.is_empty() { None } else { Some(fetch_details(client, &view.nodes).await?) };
     out.print(&Labelled { view: &view, labels: (!labels.is_empty()).then_some(&labels) }, || match details {
         Some(details) => format_table(&view, &labels, &details, out) + &format_attention_notes(&view, out),
-        None if choice.label.is_empty() => "No nodes yet. To add servers: luciactl machines approve\n".to_owned(),
+        None if choice.label.is_empty() => "No nodes yet. To add servers: luciactl nodes add USER@HOST\n".to_owned(),
         None => "No node has these labels. Set one with luciactl nodes label NODE KEY=VALUE.\n".to_owned(),
     })
 }

@@ -87,7 +87,7 @@ impl PassphraseSource {
         for _ in 0..2 {
             let result = attempt();
             match result.as_ref().err().and_then(&retry_hint) {
-                Some(hint) if self.is_terminal() => crate::output::print_note(hint),
+                Some(hint) if self.is_terminal() => prompt::print_on_terminal(hint),
                 _ => return result,
             }
         }

@@ -11,7 +11,8 @@ trap exit HUP PIPE TERM
 export INPUT="$dir/input.deb" LC_ALL=C.UTF-8
 echo lucia-ready
 while read -r size command; do
-  head -c "$size" >"$INPUT" && [ "$(wc -c <"$INPUT")" = "$size" ] || exit
+  head -c "$size" >"$INPUT" && head -c 524288 /dev/zero >"$dir/1" || { echo "the disk with ${dir%/*} is full" >&2 && exit; }
+  [ "$(wc -c <"$INPUT")" = "$size" ] || exit
   timeout 900 sh -c "$command" </dev/null >"$dir/1" 2>"$dir/2"
   status=$?
   tail -c 262144 "$dir/1" >"$dir/output" && tail -c 262144 "$dir/2" >"$dir/errors" || exit

@@ -3,12 +3,16 @@
 //! It runs the commands that people would, and carries each fingerprint from one to the other. The owner key is made by
 //! luciactl under the user's own account, so neither it nor its passphrase passes through this process.
 
+use std::fs::Metadata;
+use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use lucia_daemon::exit::Exit;
+use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::Hostname;
+use lucia_proto::base::text::escape;
 use lucia_proto::node::prepared_join::PreparedJoin;
 use lucia_proto::owners::owner::OwnerName;
 use lucia_proto::pki::controller_url::ControllerUrl;
@@ -21,7 +25,7 @@ use serde_json::Value;
 use super::host::SiteHost;
 use super::programs::run_program;
 use crate::command::console::print;
-use crate::command::state::read_roster;
+use crate::command::state::{open_ledger, read_roster};
 use crate::command::user::as_state_dir_owner;
 use crate::program::Program;
 use crate::site::services::{WORKER, controller_urls};
@@ -63,8 +67,13 @@ impl LocalOwner {
             ));
         }
         let uid = std::env::var_os("SUDO_UID").and_then(|uid| uid.to_str()?.parse().ok()).unwrap_or(0);
-        let user = User::from_uid(Uid::from_raw(uid))?.filter(|user| user.dir.is_dir());
+        let user = User::from_uid(Uid::from_raw(uid)).ok().flatten().filter(|user| user.dir.is_dir());
         let user = user.ok_or_else(|| Exit::failed(format!("user {uid} has no home directory for an owner key")))?;
+        let is_private = |facts: Metadata| !facts.is_file() || (facts.uid() == uid && facts.mode() & 0o077 == 0);
+        if let Some(file) = passphrase_file.filter(|file| !file.metadata().is_ok_and(is_private)) {
+            let (file, user) = (file.display(), &user.name);
+            return Err(Exit::usage(format!("{file} is read as {user}, so it must be theirs, with mode 600")));
+        }
         let name = OwnerName::from_account(&user.name).or_else(|| "admin".parse().ok());
         let name = name.ok_or_else(|| Exit::failed("no name for the owner"))?;
         Ok(Self { user, name, passphrase_file: passphrase_file.map(std::path::absolute).transpose()? })
@@ -82,6 +91,11 @@ impl LocalOwner {
         command.env("HOME", dir).env("USER", name).envs(runtime_dir.map(|dir| ("XDG_RUNTIME_DIR", dir)));
         command.args(self.passphrase_file.iter().flat_map(|file| [Path::new("--passphrase-file"), file]));
         command.args(arguments);
+        // With --json, its error is JSON too.
+        program.explain_failure = |messages| {
+            let error: Value = serde_json::from_str(messages.lines().last()?).ok()?;
+            Some(Vec::from_iter(error.pointer("/error/message")?.as_str()?.lines().map(escape)).join("\n"))
+        };
         program
     }
 
@@ -134,7 +148,13 @@ impl LocalOwner {
             agent
         };
         let prepared = serde_json::from_str(join(&["--prepare"]).run()?.lines().last().unwrap_or_default())?;
-        let PreparedJoin::Machine { fingerprint, .. } = prepared else { return Ok(()) };
+        let fingerprint = match prepared {
+            PreparedJoin::Machine { fingerprint, .. } => fingerprint,
+            PreparedJoin::Node { node_id } => return check_is_member(host, &node_id),
+        };
+        if hostname.split('.').next() != Some(name.as_str()) {
+            print(&format!("It is called {name}, because its hostname is not available for a node.\n"));
+        }
         let (code, key) = (fingerprint.verification_code().to_string(), fingerprint.to_string());
         let arguments = ["machines", "approve", &code, "--fingerprint", &key, "--hostname", name.as_str()];
         let approval = self.luciactl(&[&arguments[..], &["--wait", "--minutes", "1", "--yes"]].concat());
@@ -148,6 +168,14 @@ impl LocalOwner {
         list.command.stdout(Stdio::inherit());
         Ok(list.run().map(drop)?)
     }
+}
+
+fn check_is_member(host: &SiteHost, id: &NodeId) -> Result<(), Exit> {
+    let (_, ledger) = as_state_dir_owner(&host.config, || open_ledger(&host.config))?;
+    if ledger.records().node(id).is_some_and(|node| node.removal.is_none()) {
+        return Ok(());
+    }
+    Err(Exit::failed("this host has the key of a node that is not in this site. Run: lucia-node-agent leave --force"))
 }
 
 /// The hostname is usually a name of the site, which no node may have.

@@ -32,6 +32,8 @@ const COMPOSE_TEMPLATE: &str = include_str!("../../../../controller/compose.yaml
 /// Apart from /etc/lucia/controller.toml, which would start the controller's service if its package is installed.
 pub(super) const COMPOSE_FILE: &str = "/etc/lucia/container/compose.yaml";
 pub(in crate::site) const CONTAINER_TMPFILES: &str = "/etc/tmpfiles.d/lucia-container.conf";
+/// The agent has this while its machine is a node.
+const NODE_FILE: &str = "/var/lib/lucia/agent/installed.json";
 
 #[derive(Debug, Args)]
 pub(crate) struct SetupArgs {
@@ -63,8 +65,10 @@ pub(crate) struct SetupArgs {
 }
 
 fn parse_name(text: &str) -> Result<EndpointName, &'static str> {
-    match EndpointName::parse(&text.to_ascii_lowercase()) {
-        Ok(EndpointName::Ip(address)) if address.is_unspecified() => Err("use an address that others can connect to"),
+    match EndpointName::parse(&text.trim_matches(['[', ']']).to_ascii_lowercase()) {
+        Ok(EndpointName::Ip(address)) if address.is_unspecified() || address.is_multicast() => {
+            Err("use an address that others can connect to")
+        }
         name => {
             name.map_err(|_| "use a DNS name such as controller.example.org, or an IP address: no https:// and no port")
         }
@@ -125,6 +129,7 @@ pub(super) fn plan_setup(args: &SetupArgs, settings_path: &Path) -> Result<(Site
         listen: controller.listen.unwrap_or_else(|| (Ipv6Addr::UNSPECIFIED, DEFAULT_PORT).into()),
         root_file: controller.root_file.unwrap_or_else(|| settings_path.with_file_name("root.pem")),
     };
+    refuse_node_of_other_fleet(&host)?;
     if !host.has_fleet() {
         refuse_unfinished_ca(&host.config.state_dir)?;
         refuse_former_sites_state(&host)?;
@@ -191,6 +196,21 @@ fn is_fleet_in_use(settings_path: &Path) -> Result<bool, Exit> {
         && status.get("nodes").is_some_and(|count| count == 0)
         && status.get("rosterVersion").is_some_and(serde_json::Value::is_null);
     Ok(!is_unused)
+}
+
+/// The agent trusts the same file as the controller, so another root there would cut this host off from its fleet.
+fn refuse_node_of_other_fleet(host: &SiteHost) -> Result<(), Exit> {
+    let agent = read_if_exists(&host.settings.with_file_name("agent.toml"))?.filter(|_| Path::new(NODE_FILE).exists());
+    let Some(agent) = agent.and_then(|text| toml::from_str::<toml::Table>(&text).ok()) else { return Ok(()) };
+    let root_file = agent.get("root-file").and_then(toml::Value::as_str).unwrap_or("/etc/lucia/root.pem");
+    if host.has_fleet() || Path::new(root_file) != host.root_file {
+        return Ok(());
+    }
+    // A site that has lost its worker has its own advice.
+    refuse_former_sites_state(host)?;
+    Err(Exit::failed(format!(
+        "this host is a node of another site. To make a new site here, first run:\n  lucia-node-agent leave\n  rm {root_file}"
+    )))
 }
 
 /// Only a person can tell an interrupted `init` from a fleet that lost its ledger.

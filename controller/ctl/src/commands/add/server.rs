@@ -20,6 +20,9 @@ const INSTALL: &str = "exec 2>&1; export DEBIAN_FRONTEND=noninteractive; \
     install() { apt-get install -qq --reinstall --no-remove -o DPkg::Lock::Timeout=300 \"$INPUT\"; }; \
     install >/dev/null 2>&1 || { apt-get update -qq; install; }";
 
+const OTHER_URL: &str =
+    "If servers reach the site under another name or address, add that with setup --name, and give it here with --url.";
+
 problems! {
     pub(super) enum ServerError {
         Ssh(error: SshError) = error.code(), FAILED, ["{error}"], ["{}", error.hint()];
@@ -31,7 +34,7 @@ problems! {
         Install(messages: String) = "install_failed", FAILED, ["apt could not install the agent:\n{messages}"],
             ["The agent needs Debian 12 or 13, and a package for the server's architecture."];
         Prepare(messages: String) = "join_failed", FAILED, ["it cannot join:\n{messages}"],
-            ["If servers reach the site under another name or address, add that with setup --name, and give it here with --url."];
+            ["{}", if messages.contains("URL") { OTHER_URL } else { "" }];
         Join(messages: String) = "join_failed", FAILED, ["it has not finished joining:\n{messages}"],
             ["See luciactl machines, and run the same command again to continue."];
     }

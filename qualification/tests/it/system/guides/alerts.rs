@@ -221,7 +221,7 @@ fn move_to_another_host(fleet: &Quickstart) {
     ok(setup.read_until("luciactl alerts connect "));
     owner(fleet).run(&format!("luciactl alerts connect {}", ok(setup.read_until("\n")).trim()));
     finish(setup, &[]);
-    eventually(&fleet.site, "luciactl alerts | grep 'No receiver'");
+    eventually(&fleet.site, "luciactl alerts | grep 'lucia-connector add'");
     eventually(&fleet.site, "systemctl status lucia-connector | grep 'does not accept'");
     block("alerts.md#remove-the-connector").with("apt purge", "apt purge -y").run(owner(fleet));
     assert_exit(69, &fleet.site, "luciactl alerts");

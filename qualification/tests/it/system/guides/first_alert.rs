@@ -65,6 +65,9 @@ fn one_command_gives_a_first_alert_or_changes_nothing() {
         sh(site, "chgrp root /etc/lucia/connector.toml; systemd-tmpfiles --create --prefix /etc/lucia");
         let modes = sh(site, "stat -c '%a %U %G' /etc/lucia/connector.toml /etc/lucia/connector.ntfy.token");
         assert_eq!(modes, "640 root lucia-connector\n".repeat(2));
+        assert!(
+            assert_exit(1, site, "lucia-connector add slack http://127.0.0.1:9/ --name ntfy").contains("another kind")
+        );
         let listed = json!({"receivers": [{"name": "ntfy", "kind": "ntfy", "host": "127.0.0.1"}]});
         assert_eq!(json_of("lucia-connector list --json"), listed);
         assert!(!sh(site, "luciactl alerts test ntfy; journalctl -u lucia-connector").contains("SECRET"));
@@ -72,6 +75,6 @@ fn one_command_gives_a_first_alert_or_changes_nothing() {
         assert_eq!(json_of("lucia-connector remove ntfy --json")["removed"], true);
         sh(site, &format!("grep Mine {SETTINGS} && ! grep SECRET /etc/lucia/connector*"));
         assert_exit(66, site, "luciactl alerts test ntfy");
-        eventually(site, "luciactl alerts | grep 'No receiver'");
+        eventually(site, "luciactl alerts | grep 'lucia-connector add'");
     });
 }

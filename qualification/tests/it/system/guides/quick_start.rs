@@ -80,11 +80,13 @@ fn log_in_from_another_computer(lab: &Lab, fleet: &LocalStart) {
     ok(allow_ssh(&laptop, &fleet.site, "site", 1));
     sh(&laptop, "sh /srv/lucia/add-repository && apt-get install -y luciactl");
     assert_fails(&laptop, "luciactl login --via admin@site", &[], &["--for alice"]);
-    block("owners.md#log-in-over-ssh")
+    assert_fails(&laptop, "luciactl login --via admin@site --for alcie", &[], &["alcie is not in the roster"]);
+    let shown = block("owners.md#log-in-over-ssh")
         .with("ssh://root@", "admin@")
         .with(".example.org", "")
         .with("--name bob", "--name bob --context bob")
         .run(alice(&laptop));
+    assert_eq!(shown.matches("owner remove alice --key").count(), 2, "her two keys on the site's host: {shown}");
     assert!(alice(&laptop).run("luciactl exec web-1 -c hostname").contains("web-1"));
     let owners = sh(&fleet.site, "lucia-enrollment-worker owner list");
     assert!(owners.contains("bob") && owners.contains("alice"), "{owners}");
@@ -139,6 +141,16 @@ fn each_mistake_has_its_cause_and_stops_no_other_server() {
             assert_fails(site, &format!("luciactl nodes add {hosts}"), &[], &causes);
             sh(&app, "ip rule del dport 8443 table 9");
             assert_other_architecture_gets_its_own_package(site, &db);
+            sh(&db, "mount -t tmpfs -o size=64k full /tmp");
+            assert_fails(site, "luciactl nodes add admin@db-1", &[], &["/tmp is full"]);
+            sh(&db, "umount /tmp");
+            // A site on a node would replace the root that it trusts, also once that was moved away.
+            let (node, setup) = (&fleet.servers[1], "lucia-enrollment-worker setup --name 10.73.0.14");
+            sh(node, "sh /srv/lucia/add-repository && apt-get install -y lucia");
+            for before in ["true", "mv /etc/lucia/root.pem /root"] {
+                assert!(assert_exit(1, node, &format!("{before}; {setup}")).contains("lucia-node-agent leave"));
+            }
+            sh(node, "test ! -e /etc/lucia/worker.toml && mv /root/root.pem /etc/lucia");
 
             // A password for sudo, an unknown host key, and a login script that talks.
             sh(&db, "sed -i s/NOPASSWD:// /etc/sudoers.d/admin; echo 'admin:open sesame' | chpasswd");
@@ -151,7 +163,7 @@ fn each_mistake_has_its_cause_and_stops_no_other_server() {
                 site,
                 "luciactl nodes add web-1=admin@db-1 ldap=admin@app-1",
                 &answers,
-                &["name of node", "reserved"],
+                &["another node", "reserved"],
             );
             assert_fails(
                 site,
