@@ -6,7 +6,7 @@ _lucia_daemon() {
   for word in "${COMP_WORDS[@]:1:COMP_CWORD-1}" ''; do
     [ "$word" != -- ] || return 0
     help=$("${command[@]}" -h 2>/dev/null)
-    commands=$(sed -nE '/^Commands:/,/^$/s/^  ([a-z][a-z-]*).*/\1/p' <<<"$help")
+    commands=$(sed -nE '/^Options:/q; /^Usage:/,$s/^  ([a-z][a-z-]*).*/\1/p' <<<"$help")
     if [ -n "$word" ] && grep -qxF -e "$word" <<<"$commands"; then command+=("$word"); fi
   done
   [[ $2 != -* ]] || commands=$(sed -nE 's/^  (-.,|   ) (--[a-z0-9-]+).*/\2/p' <<<"$help")

@@ -163,6 +163,8 @@ fn bash_completes_the_commands_and_options_of_the_daemons() {
         offers() { COMP_WORDS=("$@") COMP_CWORD=$(($# - 1)); _lucia_daemon "$1" "${!#}"; echo "${COMPREPLY[*]}"; }
         test "$(offers lucia-controller doc)" = doctor
         test "$(offers lucia-enrollment-worker --config x owner app)" = approve
+        test "$(offers lucia-enrollment-worker sign)" = sign-directory
+        test "$(offers lucia-enrollment-worker lucia)" = ''
         test "$(offers lucia-node-agent joi)" = join
         test "$(offers lucia-node-agent join https://x --root)" = --root-sha256
         test "$(offers lucia-node-agent install -- sh -)" = ''"#;
