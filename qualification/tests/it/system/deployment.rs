@@ -148,7 +148,7 @@ fn set_up(host: &Node) {
     assert!(sh(host, &format!("{SETUP} --dry-run")).contains("/etc/lucia/controller.toml"));
     assert_eq!(settings_and_ca(host), "");
     assert_setup_refuses(host, "lucia-enrollment-worker setup", "--name");
-    assert_setup_refuses(host, &format!("runuser -u lucia-worker -- {SETUP}"), "root");
+    assert_setup_refuses(host, &format!("runuser -u lucia-worker -- {SETUP}"), "sudo");
     assert_setup_refuses(host, &format!("{SETUP} --root-key-to /media/unmounted/lucia"), "/media/unmounted");
     for file in ["controller.toml", "root.pem"] {
         sh(host, &format!("mkdir -p /etc/lucia && cp /usr/share/lucia/controller.toml /etc/lucia/{file}"));

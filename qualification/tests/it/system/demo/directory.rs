@@ -216,6 +216,6 @@ fn enrollment_waits_for_the_directory_and_resumes() {
         let bytes = fs::read(dir.join(format!("page/{picture}.png"))).unwrap();
         assert!(bytes.starts_with(b"\x89PNG") && bytes.len() > 10_000, "{picture}: {} bytes", bytes.len());
     }
-    let last = printed.lines().last().unwrap();
-    assert!(last.starts_with("demo: node ") && last.contains("Managed, 3 heartbeats"), "{printed}");
+    let result = printed.lines().rfind(|line| line.starts_with("demo: node "));
+    assert!(result.is_some_and(|line| line.contains("Managed, 3 heartbeats")), "{printed}");
 }

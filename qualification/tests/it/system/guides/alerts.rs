@@ -224,7 +224,7 @@ fn move_to_another_host(fleet: &Quickstart) {
     eventually(&fleet.site, "luciactl alerts | grep 'lucia-connector add'");
     eventually(&fleet.site, "systemctl status lucia-connector | grep 'does not accept'");
     block("alerts.md#remove-the-connector").with("apt purge", "apt purge -y").run(owner(fleet));
-    assert_exit(69, &fleet.site, "luciactl alerts");
+    assert!(assert_exit(0, &fleet.site, "luciactl alerts").contains("not sent anywhere"));
 }
 
 #[test]
