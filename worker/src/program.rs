@@ -91,6 +91,7 @@ impl Program {
         std::thread::scope(|scope| {
             let errors = scope.spawn(|| errors.map(read_messages).unwrap_or_default());
             let (result, has_ended) = stream(&mut child)?;
+            let has_ended = has_ended || child.try_wait()?.is_some();
             let pid = Pid::from_raw(child.id().cast_signed());
             let is_killed = result.is_err() && !has_ended && kill(pid, self.kill_signal).is_ok();
             drop(child.stdin.take());
@@ -142,6 +143,13 @@ mod tests {
     #[test]
     fn program_that_ignores_signals_ends_at_its_limit() {
         shell("0.2s", "trap '' TERM ALRM; exec sleep 20").run().unwrap_err();
+    }
+
+    #[test]
+    fn program_that_failed_first_gives_the_reason() {
+        let wait_in_vain = |_: &mut dyn Write| shell("1h", "sleep 2; exit 1").run().map(drop);
+        let error = shell("1h", "echo no route >&2; exit 1").write_input(wait_in_vain).unwrap_err();
+        assert_eq!(error.to_string(), "sh failed: no route");
     }
 
     #[test]

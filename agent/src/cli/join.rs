@@ -89,8 +89,15 @@ pub(super) fn run(root: &Root, arguments: &JoinArguments) -> Result<(), Exit> {
         ending => ending.is_some(),
     };
     let former = read_installed_facts(root)?.filter(|_| !is_leaving);
-    if let Some(InstalledFacts { node_id, .. }) = former.clone().filter(|_| *prepare) {
+    if let Some(InstalledFacts { node_id, .. }) = former.clone().filter(|facts| *prepare && is_complete(root, facts)) {
         fleet.check_same_fleet(root)?;
+        if StateDir::subcommand_holding_lock(root)?.is_none() {
+            return Err(Exit::failed(
+                "this machine has joined, but its agent is not running. `lucia-node-agent why` shows the reason, and \
+                 `lucia-node-agent join` starts it",
+            ));
+        }
+        wait_for_first_heartbeat(root)?;
         return print_json(&PreparedJoin::Node { node_id });
     }
     let token = match token_file {
@@ -139,14 +146,7 @@ pub(super) fn run(root: &Root, arguments: &JoinArguments) -> Result<(), Exit> {
     }
     started?;
     eprintln!("Started the agent. Waiting for its first heartbeat.");
-    let status = block_on(async {
-        tokio::time::timeout(FIRST_HEARTBEAT, wait_until_agent_is_ready_or_exits(root)).await.ok().flatten()
-    })?;
-    let status =
-        status.ok_or_else(|| Exit::failed("no heartbeat was accepted. `lucia-node-agent why` shows the reason"))?;
-    if status.frozen {
-        return Err(Exit::failed(status.describe_frozen()));
-    }
+    let status = wait_for_first_heartbeat(root)?;
     let renewed = provision::renew_if_due(root, false);
     match renewed {
         Ok(RenewalOutcome::NotOffered) => print("Choria credentials: the site issues none."),
@@ -162,6 +162,21 @@ pub(super) fn run(root: &Root, arguments: &JoinArguments) -> Result<(), Exit> {
         Ok(_) => {}
     }
     Ok(())
+}
+
+/// `installed.json` outlives the key, which `rekey` replaces, and the settings, which `apt purge` deletes.
+fn is_complete(root: &Root, facts: &InstalledFacts) -> bool {
+    let key = StateDir::open(root).ok().and_then(|state| key::read(&state).ok());
+    root.config().exists() && key.is_none_or(|key| key.public().fingerprint().node_id() == facts.node_id)
+}
+
+fn wait_for_first_heartbeat(root: &Root) -> Result<AgentStatus, Exit> {
+    let status = block_on(async {
+        tokio::time::timeout(FIRST_HEARTBEAT, wait_until_agent_is_ready_or_exits(root)).await.ok().flatten()
+    })?;
+    let status =
+        status.ok_or_else(|| Exit::failed("no heartbeat was accepted. `lucia-node-agent why` shows the reason"))?;
+    if status.frozen { Err(Exit::failed(status.describe_frozen())) } else { Ok(status) }
 }
 
 /// Detects problems now that would otherwise surface only after an owner has signed.

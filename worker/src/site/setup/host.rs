@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use lucia_daemon::exit::Exit;
 use lucia_durable::{DirRules, FileRules, Owner, PrivateDir};
+use lucia_proto::base::ids::NodeId;
 use lucia_proto::pki::chain::Root;
 use lucia_proto::pki::controller_url::ControllerUrl;
 use lucia_proto::pki::endpoint_names::EndpointName;
@@ -14,7 +15,8 @@ use super::names::NameChange;
 use crate::backup::recovery_key;
 use crate::bundle_update::parse_root_key;
 use crate::ca::{BROWSER_CA_FILE, build_browser_ca};
-use crate::command::user::settings_dir;
+use crate::command::state::open_ledger;
+use crate::command::user::{as_state_dir_owner, settings_dir};
 use crate::config::Config;
 use crate::files::{SMALL_FILE_MAX, known_file_name};
 use crate::site::services::Site;
@@ -65,6 +67,11 @@ impl SiteHost {
 
     pub(super) fn has_fleet(&self) -> bool {
         self.config.state_dir.join("ledger.jsonl").metadata().is_ok_and(|ledger| ledger.len() > 0)
+    }
+
+    pub(super) fn has_member(&self, id: &NodeId) -> Result<bool, Exit> {
+        let (_, ledger) = as_state_dir_owner(&self.config, || open_ledger(&self.config))?;
+        Ok(ledger.records().node(id).is_some_and(|node| node.removal.is_none()))
     }
 
     pub(super) fn read_root_certificate(&self) -> Result<Root, Exit> {

@@ -25,7 +25,7 @@ use serde_json::Value;
 use super::host::SiteHost;
 use super::programs::run_program;
 use crate::command::console::print;
-use crate::command::state::{open_ledger, read_roster};
+use crate::command::state::read_roster;
 use crate::command::user::as_state_dir_owner;
 use crate::program::Program;
 use crate::site::services::{WORKER, controller_urls};
@@ -171,8 +171,7 @@ impl LocalOwner {
 }
 
 fn check_is_member(host: &SiteHost, id: &NodeId) -> Result<(), Exit> {
-    let (_, ledger) = as_state_dir_owner(&host.config, || open_ledger(&host.config))?;
-    if ledger.records().node(id).is_some_and(|node| node.removal.is_none()) {
+    if host.has_member(id)? {
         return Ok(());
     }
     Err(Exit::failed("this host has the key of a node that is not in this site. Run: lucia-node-agent leave --force"))

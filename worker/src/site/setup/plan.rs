@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use lucia_daemon::exit::{CONFIG, Exit};
 use lucia_durable::{Owner, PrivateDir};
+use lucia_proto::base::ids::NodeId;
 use lucia_proto::node::registration::FLEET_SERVER_NAME;
 use lucia_proto::pki::chain::Root;
 use lucia_proto::pki::endpoint_names::EndpointName;
@@ -198,18 +199,34 @@ fn is_fleet_in_use(settings_path: &Path) -> Result<bool, Exit> {
     Ok(!is_unused)
 }
 
+/// What is needed of [`NODE_FILE`].
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct InstalledNode {
+    node_id: NodeId,
+}
+
 /// The agent trusts the same file as the controller, so another root there would cut this host off from its fleet.
 fn refuse_node_of_other_fleet(host: &SiteHost) -> Result<(), Exit> {
-    let agent = read_if_exists(&host.settings.with_file_name("agent.toml"))?.filter(|_| Path::new(NODE_FILE).exists());
+    let Some(node) = fs::read(NODE_FILE).ok().and_then(|json| serde_json::from_slice::<InstalledNode>(&json).ok())
+    else {
+        return Ok(());
+    };
+    let agent = read_if_exists(&host.settings.with_file_name("agent.toml"))?;
     let Some(agent) = agent.and_then(|text| toml::from_str::<toml::Table>(&text).ok()) else { return Ok(()) };
     let root_file = agent.get("root-file").and_then(toml::Value::as_str).unwrap_or("/etc/lucia/root.pem");
-    if host.has_fleet() || Path::new(root_file) != host.root_file {
+    if Path::new(root_file) != host.root_file {
         return Ok(());
     }
-    // A site that has lost its worker has its own advice.
-    refuse_former_sites_state(host)?;
+    if !host.has_fleet() {
+        // A site that has lost its worker has its own advice.
+        refuse_former_sites_state(host)?;
+    } else if matches!(plan_root_certificate(host), Ok(None)) || host.has_member(&node.node_id)? {
+        return Ok(());
+    }
     Err(Exit::failed(format!(
-        "this host is a node of another site. To make a new site here, first run:\n  lucia-node-agent leave\n  rm {root_file}"
+        "this host is a node of a site whose CA is not here. To run a site on it, first run:\n  \
+         lucia-node-agent leave    # with --force if that site is gone\n  rm -f {root_file}"
     )))
 }
 

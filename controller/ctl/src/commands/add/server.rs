@@ -33,6 +33,8 @@ problems! {
             ["Run add-repository here, with packages for {architecture}. Or give the .deb with --package FILE. Without packages, run lucia-node-agent self-install there."];
         Install(messages: String) = "install_failed", FAILED, ["apt could not install the agent:\n{messages}"],
             ["The agent needs Debian 12 or 13, and a package for the server's architecture."];
+        OlderNode = "agent_too_old", FAILED, ["it is a node already, with an agent that is too old to say of which fleet"],
+            ["Nothing was changed on it. Update it with luciactl agents update, or take it off the list."];
         Prepare(messages: String) = "join_failed", FAILED, ["it cannot join:\n{messages}"],
             ["{}", if messages.contains("URL") { OTHER_URL } else { "" }];
         Join(messages: String) = "join_failed", FAILED, ["it has not finished joining:\n{messages}"],
@@ -50,6 +52,9 @@ impl Server {
     pub(super) fn prepare(&mut self, join: &str, package: &AgentPackage) -> Result<PreparedJoin, ServerError> {
         let mut prepared = self.run_join(join, "--prepare")?;
         // An older agent does not know the option.
+        if prepared.status == exit::USAGE && self.run("test -e /var/lib/lucia/agent/installed.json", &[])?.status == 0 {
+            return Err(ServerError::OlderNode);
+        }
         if [Ended::NOT_FOUND, exit::USAGE].contains(&prepared.status) {
             self.install(package)?;
             prepared = self.run_join(join, "--prepare")?;

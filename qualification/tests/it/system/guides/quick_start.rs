@@ -100,6 +100,15 @@ fn log_in_from_another_computer(lab: &Lab, fleet: &LocalStart) {
     sh(&server, "test ! -e /etc/lucia/root.pem");
     assert_eq!(sh(&fleet.site, "lucia-enrollment-worker owner list"), owners);
     assert_online(fleet, "site-host web-1 web-2");
+
+    // That fleet's host joins ours. Its own setup must not take the root back.
+    sh(&laptop, "rm /etc/lucia/root.pem");
+    ok(allow_ssh(&fleet.site, &laptop, "laptop", 2));
+    alice(&fleet.site).run("luciactl nodes add admin@laptop");
+    for before in ["true", "rm /etc/lucia/root.pem"] {
+        let setup = format!("{before}; lucia-enrollment-worker setup");
+        assert!(assert_exit(1, &laptop, &setup).contains("lucia-node-agent leave"));
+    }
 }
 
 /// The server only says that it is arm64, and the package is a sample, which apt there must refuse.
@@ -182,6 +191,19 @@ fn each_mistake_has_its_cause_and_stops_no_other_server() {
             assert_online(&fleet, "app-1 db-1 site-host web-1 web-2");
             sh(site, "luciactl nodes --label role=db | grep db-1 && ! luciactl nodes --label role=db | grep app-1");
             sh(&app, "grep '\"admin\"' /etc/lucia/agent-policy.toml; ! ls -d /tmp/tmp.*");
+
+            // What a server was is not enough: its agent must run, with the key that joined.
+            let add = "luciactl nodes add admin@web-2";
+            sh(node, "systemctl stop lucia-node-agent");
+            assert_fails(site, add, &[], &["not running"]);
+            sh(node, "apt-get purge -y lucia-node-agent");
+            assert!(alice(site).run(add).contains("web-2 is online"));
+            sh(node, "systemctl stop lucia-node-agent && lucia-node-agent rekey --yes");
+            assert_fails(site, add, &[], &["another node"]);
+            assert!(alice(site).run("luciactl nodes add web-9=admin@web-2").contains("web-9 is online"));
+            sh(&app, "printf '#!/bin/sh\nexit 64' | install /dev/stdin /usr/local/bin/lucia-node-agent");
+            assert_fails(site, "luciactl nodes add admin@app-1", &[], &["too old"]);
+            sh(&app, "rm /usr/local/bin/lucia-node-agent");
 
             // A removed server does not come back by being listed again.
             alice(site).run("luciactl nodes remove app-1 --yes");
