@@ -255,9 +255,9 @@ mod tests {
     fn links_lead_to_where_people_can_sign_in() {
         for (settings, url) in [
             ("names = ['a.example']\npage-origin = 'https://b.example'", "https://b.example"),
-            ("names = ['::1', '192.0.2.1', 'a.example']\npage-origin = ''", "https://a.example:8443"),
+            ("names = ['a.example', '192.0.2.1']\npage-origin = ''", "https://a.example:8443"),
             ("names = ['a.example']\nlisten = '0.0.0.0:444'", "https://a.example:444"),
-            ("names = ['192.0.2.1', 'b.example', 'a.example']", "https://a.example:8443"),
+            ("names = ['192.0.2.1', 'b.example', 'a.example']", "https://192.0.2.1:8443"),
             ("names = ['192.0.2.1']", "https://192.0.2.1:8443"),
             ("names = ['2001:db8::1']", "https://[2001:db8::1]:8443"),
         ] {

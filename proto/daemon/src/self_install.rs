@@ -204,10 +204,14 @@ fn is_packaged(program: &str) -> bool {
     run("dpkg-query", &["--search"], &[&format!("/usr/bin/{program}")]).is_ok()
 }
 
+const fn others_can_write(owner: u32, mode: u32) -> bool {
+    owner != 0 || mode & 0o022 != 0
+}
+
 /// Root's units run what is there. A path that does not exist yet will be root's.
 fn require_only_root_can_write(path: &Path) -> Result<(), Failure> {
     match path.metadata() {
-        Ok(found) if found.uid() != 0 || found.mode() & 0o022 != 0 => Err(Failure::new(format!(
+        Ok(found) if others_can_write(found.uid(), found.mode()) => Err(Failure::new(format!(
             "other users than root can change {0}, and so could replace what root runs. Run: sudo chown root {0} && sudo \
              chmod go-w {0}",
             path.display()
@@ -258,8 +262,9 @@ mod tests {
 
     #[test]
     fn directory_that_others_can_write_is_refused() {
-        let accepted =
-            ["/usr", "/usr/lucia-missing", "/tmp"].map(|path| require_only_root_can_write(Path::new(path)).is_ok());
-        assert_eq!(accepted, [true, true, false]);
+        let accepted = ["/usr/lucia-missing", "/tmp"].map(|path| require_only_root_can_write(Path::new(path)).is_ok());
+        assert_eq!(accepted, [true, false]);
+        let owners_and_modes = [(0, 0o755), (0, 0o2775), (0, 0o757), (1000, 0o755)];
+        assert_eq!(owners_and_modes.map(|(owner, mode)| others_can_write(owner, mode)), [false, true, true, true]);
     }
 }

@@ -402,7 +402,7 @@ fn approval_message(owner: &Owner, own_key: &VerificationCode) -> String {
         keys.filter_map(|key| Some(owner::verification_code(&NodePublicKey::from_pem(&key.public_key_pem).ok()?)));
     for (code, number) in codes.filter(|code| code != own_key).zip(0..) {
         if number == 0 {
-            message.push_str("\nYour other keys still work. To revoke one for good, run on the site's host:");
+            message.push_str("\nYour other keys still work. To revoke one permanently, run on the site's host:");
         }
         let _ = write!(message, "\n  sudo lucia-enrollment-worker owner remove {} --key {code}", owner.name);
     }

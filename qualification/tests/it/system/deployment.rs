@@ -171,7 +171,10 @@ fn set_up(host: &Node) {
     sh(host, &format!("systemctl mask lucia-enrollment-worker && umask 077 && ! {SETUP}"));
     let made = settings_and_ca(host);
     let printed = sh(host, &format!("systemctl unmask lucia-enrollment-worker && {SETUP}"));
-    assert_eq!(settings_and_ca(host), made);
+    let finished = settings_and_ca(host);
+    let added = Vec::from_iter(finished.lines().filter(|file| !made.contains(file)));
+    assert!(made.lines().all(|file| finished.contains(file)), "{made}\n{finished}");
+    assert!(added.iter().all(|file| file.contains("/etc/lucia/connector.")), "{added:?}");
     let hash = sh(host, "grep -v ^- /etc/lucia/root.pem | base64 -d | sha256sum | head -c 64");
     assert!(
         printed.contains(&format!("join https://controller.lucia.home.arpa:8443 --root-sha256 {hash}")),

@@ -168,7 +168,7 @@ fn empty_lists_suggest_the_next_step() {
     for (args, answers, says) in [
         (vec!["machines"], vec![(200, onboarding_json(false, &[]))], "luciactl machines open"),
         (vec!["machines"], vec![(200, onboarding_json(true, &[]))], "30 min"),
-        (vec!["nodes"], vec![(200, nodes_json(""))], "luciactl machines"),
+        (vec!["nodes"], vec![(200, nodes_json(""))], "luciactl nodes add"),
         (vec!["nodes", "events"], vec![(200, r#"{"events":[],"lastSequence":0}"#.to_owned())], ""),
         (
             vec!["machines"],
