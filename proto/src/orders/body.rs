@@ -13,6 +13,7 @@ use crate::base::digest::Digest;
 use crate::base::ids::{NodeId, StartId};
 use crate::base::limits::ORDER_LIFETIME_MAX;
 use crate::base::names::Hostname;
+use crate::base::order_kind::OrderKind;
 use crate::base::text::{escape, is_printable};
 use crate::pki::key::Fingerprint;
 
@@ -160,6 +161,11 @@ pub trait OrderBody: Serialize + DeserializeOwned {
     /// Returns what its job works on. Jobs with the same subject run one after the other.
     fn job_subject(&self) -> Option<&str> {
         None
+    }
+
+    /// Returns the other kinds whose work it also does. Their rules apply too, and a passkey needs leave for each.
+    fn included_kinds(&self) -> Vec<OrderKind> {
+        Vec::new()
     }
 
     /// Returns whether it only takes something away. The controller then needs one signature, whatever the policy.

@@ -53,18 +53,18 @@ impl Body {
         }
     }
 
-    /// Returns the rule of `policy` for this order. No policy stops a revocation. If the order
-    /// [ends an identity](Self::ends_an_identity), the rule of `remove-identity` applies too.
+    /// Returns each kind that a policy must allow for this order: its own, those that it includes, and `remove-identity`
+    /// if it [ends an identity](Self::ends_an_identity).
+    pub fn governing_kinds(&self) -> impl Iterator<Item = OrderKind> + use<> {
+        let removal = self.ends_an_identity().then_some(OrderKind::RemoveIdentity);
+        std::iter::once(self.kind()).chain(self.included_kinds()).chain(removal)
+    }
+
+    /// Returns the strictest rule of `policy` among the [governing kinds](Self::governing_kinds). No policy stops a revocation.
     #[must_use]
     pub fn rule_under(&self, policy: &OrderPolicy) -> Rule {
-        let own = policy.effective_rule(self.kind());
-        if self.is_revocation() {
-            Rule::Allow
-        } else if self.ends_an_identity() {
-            own.max(policy.effective_rule(OrderKind::RemoveIdentity))
-        } else {
-            own
-        }
+        let rules = self.governing_kinds().filter(|_| !self.is_revocation()).map(|kind| policy.effective_rule(kind));
+        rules.max().unwrap_or(Rule::Allow)
     }
 }
 
@@ -243,10 +243,9 @@ impl SignedOrder {
                 let key = key(KeyUse::OrderPasskey)?;
                 let origin = roster.passkey_origin_for(kind).filter(|_| kind.can_be_signed_by_passkey());
                 let origin = origin.ok_or(OrderRefusal::PageNotAllowed(kind))?;
-                if roster.passkey_origin_for(OrderKind::RemoveIdentity).is_none()
-                    && Body::parse(kind, &self.body).is_ok_and(|body| body.ends_an_identity())
-                {
-                    return Err(OrderRefusal::PageNotAllowed(OrderKind::RemoveIdentity));
+                let mut kinds = Body::parse(kind, &self.body).into_iter().flat_map(|body| body.governing_kinds());
+                if let Some(kind) = kinds.find(|kind| roster.passkey_origin_for(*kind).is_none()) {
+                    return Err(OrderRefusal::PageNotAllowed(kind));
                 }
                 passkey::verify_assertion(assertion, &key.into(), &passkey::order_challenge(&self.head_json), origin)
                     .map_err(|source| OrderRefusal::Assertion { owner: owner.name.clone(), source })

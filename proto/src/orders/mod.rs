@@ -223,6 +223,12 @@ macro_rules! orders {
                 match self { $(Self::$name(body) => body.job_subject(),)* }
             }
 
+            /// See [`OrderBody::included_kinds`].
+            #[must_use]
+            pub fn included_kinds(&self) -> Vec<OrderKind> {
+                match self { $(Self::$name(body) => body.included_kinds(),)* }
+            }
+
             /// See [`OrderBody::is_revocation`].
             #[must_use]
             pub fn is_revocation(&self) -> bool {
