@@ -3,6 +3,8 @@
 use std::ffi::OsStr;
 use std::io::{self, BufRead as _, BufReader, ErrorKind, Read, Write};
 use std::process::{Child, Command, Stdio};
+use std::sync::mpsc::channel;
+use std::time::Duration;
 
 use lucia_daemon::failure::Failure;
 use lucia_proto::base::text::escape;
@@ -55,13 +57,22 @@ impl Program {
         self.stream_and_wait(stream).map(|(value, _)| value)
     }
 
-    /// Lets `act` do what the program waits for after its first line. If that fails, the program is killed.
-    pub(crate) fn act_on_first_line(self, act: impl FnOnce(&str) -> Result<(), Failure>) -> Result<(), Failure> {
+    /// Lets `act` do what the program waits for after its first line. The program is killed if that fails, or with the
+    /// error `late` if it has not ended within `patience` afterwards.
+    pub(crate) fn act_on_first_line(
+        self,
+        act: impl FnOnce(&str) -> Result<(), Failure>,
+        patience: Duration,
+        late: Failure,
+    ) -> Result<(), Failure> {
         let stream = |child: &mut Child| {
-            let output = child.stdout.as_mut().ok_or_else(|| Failure::new("its output is not a pipe"))?;
-            let mut line = String::new();
-            BufReader::new(output.take(MESSAGES_MAX)).read_line(&mut line)?;
-            Ok((act(&line), line.is_empty()))
+            let output = child.stdout.take().ok_or_else(|| Failure::new("its output is not a pipe"))?;
+            let (mut output, mut line) = (BufReader::new(output.take(MESSAGES_MAX)), String::new());
+            output.read_line(&mut line)?;
+            let (sender, end) = channel();
+            std::thread::Builder::new().spawn(move || sender.send(read_messages(output)))?;
+            let result = act(&line).and_then(|()| end.recv_timeout(patience).map(drop).map_err(|_| late));
+            Ok((result, line.is_empty()))
         };
         self.stream_and_wait(stream).map(drop)
     }
@@ -150,6 +161,18 @@ mod tests {
         let wait_in_vain = |_: &mut dyn Write| shell("1h", "sleep 2; exit 1").run().map(drop);
         let error = shell("1h", "echo no route >&2; exit 1").write_input(wait_in_vain).unwrap_err();
         assert_eq!(error.to_string(), "sh failed: no route");
+    }
+
+    #[test]
+    fn program_that_waits_on_after_the_act_is_given_up() {
+        let run = |script: &str, patience| {
+            let mut program = Program::new("sh");
+            program.command.args(["-c", script]);
+            program.act_on_first_line(|_| Ok(()), patience, Failure::new("late")).map_err(|error| error.to_string())
+        };
+        assert_eq!(run("echo key; exec sleep 60", Duration::from_millis(200)), Err("late".to_owned()));
+        assert_eq!(run("echo key; echo more", Duration::from_secs(60)), Ok(()));
+        assert_eq!(run("echo key; echo no >&2; exit 1", Duration::from_secs(60)), Err("sh failed: no".to_owned()));
     }
 
     #[test]

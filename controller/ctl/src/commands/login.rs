@@ -54,6 +54,8 @@ const KEY: &str = "owner.key";
 const AGENT_KEY: &str = "ssh-agent.pub";
 /// The shortest and the longest interval between polls of the roster.
 const PAUSES: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(2)];
+/// With `--via` no person is waited for, and a running site takes a second or two.
+const PUBLISHED_WITHIN: Duration = Duration::from_secs(60);
 
 problems! {
     pub(crate) enum LoginError {
@@ -81,6 +83,8 @@ problems! {
         NoUrl = "", USAGE, ["the site has no name"], ["give the controller's URL"];
         NotApproved = "not_approved", FAILED, ["the key was not approved in time"],
             ["run the same luciactl login command to reapply with the same key"];
+        NotPublished = "not_approved", FAILED, ["the key is approved, but the site has not published that"],
+            ["See lucia-enrollment-worker doctor on the site's host, and then run the same command again."];
     }
 }
 
@@ -230,7 +234,11 @@ pub(super) async fn login(invocation: &Invocation, args: Login) -> Result<(), Fa
     if args.via.is_none() {
         print_note("Waiting for approval. Ctrl-C is safe: the request stays open.");
     }
-    print_note(&approval_message(&wait_for_approval(&client, &own_name).await?, &own));
+    let (patience, late) = match args.via {
+        Some(_) => (PUBLISHED_WITHIN, LoginError::NotPublished),
+        None => (APPLICATION_LIFETIME, LoginError::NotApproved),
+    };
+    print_note(&approval_message(&wait_for_approval(&client, &own_name, patience).await?.ok_or(late)?, &own));
     if let Some(me) = client.identity().filter(|_| !out.json) {
         me.try_auto_start_session().await;
     }
@@ -325,11 +333,15 @@ fn open_or_create_key(
     Ok(key)
 }
 
-/// Waits until the key is in the roster.
-async fn wait_for_approval(client: &Client, requested_name: &OwnerName) -> Result<Owner, Failure> {
+/// Waits until the key is in the roster; `None` if it is not in time.
+async fn wait_for_approval(
+    client: &Client,
+    requested_name: &OwnerName,
+    patience: Duration,
+) -> Result<Option<Owner>, Failure> {
     let (me, begun) = (client.identity().ok_or(SessionError::OwnersOnly("logging in"))?, Instant::now());
     let [shortest, longest] = PAUSES;
-    while begun.elapsed() < APPLICATION_LIFETIME {
+    while begun.elapsed() < patience {
         let entry = match client.call(PeopleCall::Roster, &"").await {
             Err(error) if is_retryable(&error) => None,
             view => roster::find_own_entry(&view?, me)?,
@@ -339,11 +351,11 @@ async fn wait_for_approval(client: &Client, requested_name: &OwnerName) -> Resul
                 return Err(LoginError::OtherName(owner.name, requested_name.clone()).into());
             }
             encryption::share_key_of_new_owner(client, me, owner.role).await;
-            return Ok(owner);
+            return Ok(Some(owner));
         }
         tokio::time::sleep((begun.elapsed() / 4).clamp(shortest, longest)).await;
     }
-    Err(LoginError::NotApproved.into())
+    Ok(None)
 }
 
 /// Returns whether the error is temporary, or means that the controller does not know this key yet.

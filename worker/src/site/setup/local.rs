@@ -8,8 +8,10 @@ use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
+use std::time::Duration;
 
 use lucia_daemon::exit::Exit;
+use lucia_daemon::failure::Failure;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::text::escape;
@@ -32,6 +34,8 @@ use crate::site::services::{WORKER, controller_urls};
 
 const AGENT: &str = "lucia-node-agent";
 const LUCIACTL: &str = "luciactl";
+/// A running site takes a second or two to publish an approval.
+const PUBLISHED_WITHIN: Duration = Duration::from_secs(60);
 /// What luciactl needs of root's environment. The rest describes root, not the user.
 const INHERITED_VARIABLES: [&str; 4] = ["PATH", "TERM", "NO_COLOR", "LANG"];
 
@@ -115,8 +119,7 @@ impl LocalOwner {
         let roster = as_state_dir_owner(&host.config, || read_roster(&host.config))?;
         // They are an owner on another computer, or have lost their key here.
         let is_known = roster.is_some_and(|roster| roster.roster().owners.iter().any(|owner| owner.name == self.name));
-        // It shows its fingerprint, and ends once that is in the roster.
-        Ok(login.act_on_first_line(|line| {
+        let approve = |line: &str| {
             let key = serde_json::from_str::<PendingLogin>(line)?.fingerprint;
             let mut approve = Program::new(std::env::current_exe()?);
             approve.name = WORKER.to_owned();
@@ -128,8 +131,15 @@ impl LocalOwner {
                 &key.to_string(),
             ]);
             approve.command.args(["--for", self.name.as_str()].into_iter().filter(|_| is_known));
-            approve.run().map(drop)
-        })?)
+            for warning in approve.run()?.lines().filter(|line| line.starts_with("Warning: ")) {
+                print(&format!("{warning}\n"));
+            }
+            Ok(())
+        };
+        let late =
+            Failure::new(format!("the key is approved, but the site has not published that. See: {WORKER} doctor"));
+        // It shows its fingerprint, and ends once that is in the roster.
+        Ok(login.act_on_first_line(approve, PUBLISHED_WITHIN, late)?)
     }
 
     /// Joins this host, unless it is a node.

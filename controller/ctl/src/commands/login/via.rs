@@ -10,8 +10,9 @@ use lucia_proto::pki::controller_url::ControllerUrl;
 use lucia_proto::pki::key::Fingerprint;
 use serde::Deserialize;
 
+use crate::output::print_note;
 use crate::problem::{FAILED, Failure, problems};
-use crate::ssh::{Destination, Prompts, RootShell};
+use crate::ssh::{Destination, Prompts, RootShell, quote_last_lines};
 
 const WORKER: &str = "lucia-enrollment-worker";
 /// With several controllers, an application takes a moment to reach the worker.
@@ -64,7 +65,12 @@ impl SiteShell {
         for pause in APPROVAL_PAUSES {
             tokio::time::sleep(pause).await;
             match self.shell.run(&command, &[])? {
-                approved if approved.status == 0 => return Ok(()),
+                approved if approved.status == 0 => {
+                    for warning in approved.output.lines().filter(|line| line.starts_with("Warning: ")) {
+                        print_note(&format!("{}:\n{}", self.to, quote_last_lines(warning)));
+                    }
+                    return Ok(());
+                }
                 refused => messages = refused.messages(),
             }
         }
