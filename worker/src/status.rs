@@ -16,7 +16,7 @@ use lucia_proto::files::worker_status::{WorkerStatus, WorkerUnavailable};
 use lucia_proto::owners::owner::{OwnerName, Role};
 use lucia_proto::pki::controller_url::ControllerUrl;
 use lucia_proto::register::AccessState;
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 
 use crate::audit;
 use crate::backup::state::maintenance_status;
@@ -35,6 +35,7 @@ use crate::queue::{Queue, blocking_directories, controller_can_move_queues};
 use crate::state_dir::orchestrator_cas;
 use crate::state_dir::{Identity, StateDir};
 use crate::survey::{Outlook, Survey, SurveyRow, ok_or_report, survey_queue};
+use lucia_people::api::alerts::findings::AlertFinding;
 use lucia_people::api::alerts::site::{CA_WARNING, backup_findings, ca_findings};
 
 mod pending;
@@ -104,7 +105,8 @@ pub struct Status {
     /// The CAs and certificates that expire soon, one sentence each, with the fix.
     pub expiries: Vec<String>,
     /// What is wrong with the backups, likewise.
-    pub backup_problems: Vec<String>,
+    #[serde(serialize_with = "serialize_texts")]
+    pub backup_problems: Vec<AlertFinding>,
     /// When the endpoint's newest certificate expires.
     pub endpoint_not_after: Option<UnixTime>,
     /// The approved controllers, and those that wait for approval.
@@ -117,6 +119,10 @@ pub struct Status {
     pub awaiting: usize,
     /// Problems, one sentence each, with the fix.
     pub problems: Vec<String>,
+}
+
+fn serialize_texts<S: Serializer>(findings: &[AlertFinding], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_seq(findings.iter().map(|finding| finding.text.as_str()))
 }
 
 /// Usage of one hourly limit.
@@ -174,9 +180,7 @@ fn check_state_dir(status: &mut Status, config: &Config, state_dir: &StateDir, n
         let maintenance = maintenance_status(config, identity);
         status.expiries.extend(ca_findings(&maintenance, now).iter().map(|finding| finding.text.to_string()));
         status.expiries.extend(check_orchestrator_ca(identity, now));
-        status
-            .backup_problems
-            .extend(backup_findings(&maintenance, now).iter().map(|finding| finding.text.to_string()));
+        status.backup_problems = backup_findings(&maintenance, now);
         if let Some(health) = ok_or_report(
             directory::check_health(config, &identity.root, &crate::start_stopwatch()),
             &mut status.problems,
@@ -430,7 +434,8 @@ impl Status {
             .acts
             .iter()
             .chain(&self.expiries)
-            .chain(&self.backup_problems)
+            .map(String::as_str)
+            .chain(self.backup_problems.iter().map(|finding| finding.text.as_str()))
             .map(|act| format!("\n> {}\n", escape(act)));
         let problems = self.problems.iter().map(|problem| format!("\n! {}\n", escape(problem)));
         let reminder = self.root_key.as_deref().map(|path| format!("\n> {}\n", root_key_reminder(path)));

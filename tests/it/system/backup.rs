@@ -454,17 +454,24 @@ async fn doctor_names_each_problem_and_changes_nothing() {
         let (failed, problems) = diagnose(&operator, options);
         assert!(failed.iter().any(|name| name == check) && problems.contains(hint), "{check}, {hint}: {problems}");
     };
-    assert_found("", "backups", "lost with the site's host");
+    let assert_advised = |hint: &str| {
+        eventually(&operator, "worker doctor");
+        let shown = operator.run("worker doctor").unwrap();
+        assert!(shown.contains(hint), "{hint}: {shown}");
+    };
+    assert_advised("lost with the site's host");
     operator.run("mount -t tmpfs -o mode=700 memory backups; worker backup now").unwrap();
-    assert_found("", "backups", "lost with the site's host");
+    assert_advised("lost with the site's host");
     // An overlay stands in for a share.
     let share = "(cd backups; mkdir -m 700 lower upper work; mount -t overlay -o lowerdir=lower,upperdir=upper,workdir=work share $PWD)";
     operator.run(&format!("{share}; worker backup now")).unwrap();
     eventually(&operator, "worker doctor --root-key worker/ca/root.key");
     assert_found("--root-key worker/worker.key", "root key", "not this fleet's");
+    operator.run("cp -p recovery.key etc").unwrap();
+    assert_advised("recovery key is on");
+    operator.run("rm etc/recovery.key").unwrap();
     for (fault, check, hint, repair) in [
         ("mv etc/backup.toml .", "backups", "backup setup", "mv backup.toml etc"),
-        ("cp -p recovery.key etc", "backups", "recovery key is on", "rm etc/recovery.key"),
         ("rm backups/*", "backups", "is gone", "worker backup now"),
         (AGE_THE_BACKUP, "backups", "no backup has run since", "worker backup now"),
         ("chmod g+w etc/backup.toml", "backups", "backup.toml", "chmod g-w etc/backup.toml"),

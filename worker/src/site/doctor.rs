@@ -11,6 +11,7 @@ use lucia_daemon::failure::Failure;
 use lucia_daemon::http::Connection;
 use lucia_people::api::alerts::AlertsView;
 use lucia_people::api::alerts::findings::failover_findings;
+use lucia_people::api::alerts::kinds::Severity;
 use lucia_people::api::calls::PeopleCall;
 use lucia_people::api::host_api::{HOST_ANSWER_MAX, StatusView};
 use lucia_people::api::maintenance::MaintenanceView;
@@ -61,11 +62,13 @@ struct Check {
     summary: String,
     /// Each with its fix.
     problems: Vec<String>,
+    /// What works, but would be safer otherwise. It leaves the site healthy.
+    advice: Vec<String>,
 }
 
 impl Check {
     fn new(name: &'static str, summary: impl Into<String>, problems: impl IntoIterator<Item = String>) -> Self {
-        Self { name, summary: summary.into(), problems: problems.into_iter().collect() }
+        Self { name, summary: summary.into(), problems: problems.into_iter().collect(), advice: Vec::new() }
     }
 }
 
@@ -98,9 +101,13 @@ fn run_checks(args: &DoctorArgs, site: &Site<'_>) -> Result<Vec<Check>, Exit> {
 }
 
 fn format_report(report: &DoctorReport) -> String {
-    let format = |Check { name, summary, problems }: &Check| {
-        let verdict = if problems.is_empty() { "ok" } else { "PROBLEM" };
-        let lines = problems.iter().flat_map(|problem| problem.lines());
+    let format = |Check { name, summary, problems, advice }: &Check| {
+        let verdict = match (problems.is_empty(), advice.is_empty()) {
+            (false, _) => "PROBLEM",
+            (true, false) => "advice",
+            (true, true) => "ok",
+        };
+        let lines = problems.iter().chain(advice).flat_map(|text| text.lines());
         let problems: String = lines.map(|line| format!("         {}\n", escape(line))).collect();
         format!("{verdict:<8} {name:<13} {}\n{problems}", escape(summary))
     };
@@ -249,8 +256,10 @@ fn check_backups(
         None => "none".to_owned(),
     };
     // Without backups, the worker would only say the same.
-    let reported = status.backup_problems.iter().filter(|_| !matches!(settings, Ok(None))).cloned();
-    Check::new("backups", summary, problem.into_iter().chain(reported))
+    let reported = status.backup_problems.iter().filter(|_| !matches!(settings, Ok(None)));
+    let (advice, failures): (Vec<_>, Vec<_>) = reported.partition(|finding| finding.severity == Severity::Info);
+    let [advice, failures] = [advice, failures].map(|all| all.into_iter().map(|finding| finding.text.to_string()));
+    Check { advice: advice.collect(), ..Check::new("backups", summary, problem.into_iter().chain(failures)) }
 }
 
 fn check_disks(site: &Site<'_>, destination: Option<&Path>, last: Option<&LastBackup>) -> Check {
