@@ -6,6 +6,7 @@
 mod hosts;
 mod package;
 mod server;
+mod unlabeled;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -30,6 +31,7 @@ use serde::Serialize;
 use self::hosts::{Host, collect_hosts};
 use self::package::AgentPackage;
 use self::server::Server;
+use self::unlabeled::UnlabeledNote;
 use super::approve::draft_admission;
 use super::expected::{Expected, ExpectedMachines, NO_REQUEST, approve_as_they_ask};
 use super::labels::set_labels;
@@ -62,8 +64,9 @@ problems! {
               here, and the command that it prints there."];
         Barred = "node_removed", FAILED, ["its key was removed from the fleet, or belongs to no node in the register"],
             ["Run lucia-node-agent leave on it, and add it again. It then needs another name, or luciactl machines approve."];
-        SecondOwner = "job_pending", FAILED, ["its approval is signed, and needs a second owner"],
-            ["Once they have run luciactl sign, run the same command again."];
+        SecondOwner(key: Fingerprint) = "job_pending", FAILED, ["its approval is signed, and needs a second owner"],
+            ["Once they have run luciactl sign, run the same command again. They need its fingerprint, which they can read \
+              on it with lucia-node-agent key fingerprint:\n  {key}"];
         NotRegistered = "not_approved", FAILED, ["it says that it has joined, but the register does not list it"],
             ["See lucia-enrollment-worker status on the site's host."];
         Incomplete(failed: usize, all: usize) = "not_added", FAILED, ["could not add {failed} of {}", pluralize(*all as u64, "server")],
@@ -156,8 +159,8 @@ impl Report {
         self.hosts.push(HostResult { host: host.to.to_string(), result: "failed", node: None, node_id: None, error });
     }
 
-    fn succeed(&mut self, Candidate { server, id, name, new_key, .. }: Candidate) {
-        let (host, result) = (server.host.to.to_string(), if new_key.is_some() { "added" } else { "already a node" });
+    fn succeed(&mut self, Candidate { server, id, name, has_joined, .. }: Candidate) {
+        let (host, result) = (server.host.to.to_string(), if has_joined { "already a node" } else { "added" });
         self.hosts.push(HostResult { host, result, node: Some(name), node_id: Some(id), error: None });
     }
 
@@ -210,10 +213,13 @@ pub(super) async fn add_nodes(session: &Session, args: AddArgs) -> Result<(), Fa
         );
     }
     let expected = confirm_admissions(session, me, &candidates, &labels, args.yes).await?;
+    for new in candidates.iter().filter(|it| it.new_key.is_some() && !labels.is_empty()) {
+        UnlabeledNote::of(me, &new.id).write(&new.server.host.to);
+    }
     let needs_second_owner = trust.roster.policy().effective_rule(OrderKind::Admit) == Rule::TwoOwners;
     let mut nodes = join_all(session, me, candidates, expected, join, needs_second_owner, &mut report).await?;
     nodes.extend(existing);
-    let labeled = label_new_nodes(session, &nodes, &labels).await;
+    let labeled = label_new_nodes(session, me, &nodes, &labels).await;
     nodes.into_iter().for_each(|node| report.succeed(node));
     report.print(session, &hosts).and(labeled)
 }
@@ -322,8 +328,8 @@ async fn join_all(
         match (result, candidate.new_key.and_then(|key| refused.remove(&key))) {
             (Ok(()), _) => joined.push(candidate),
             (Err(_), Some(failure)) if failure.code() != NO_REQUEST => report.fail(host, failure),
-            (Err(_), None) if needs_second_owner && candidate.new_key.is_some() => {
-                report.fail(host, AddError::SecondOwner)
+            (Err(_), None) if needs_second_owner && let Some(key) = candidate.new_key => {
+                report.fail(host, AddError::SecondOwner(key));
             }
             (Err(error), _) => report.fail(host, error),
         }
@@ -342,8 +348,14 @@ async fn join_all(
     Ok(joined)
 }
 
-/// Only a server's own word says which existing node it is, so those are left to the user.
-async fn label_new_nodes(session: &Session, nodes: &[Candidate], labels: &Labels) -> Result<(), Failure> {
+/// Labels those whose keys were new, in this run or an unfinished one. Only a server's own word says which existing node
+/// it is, so the others are left to the user.
+async fn label_new_nodes(
+    session: &Session,
+    me: &OwnerIdentity,
+    nodes: &[Candidate],
+    labels: &Labels,
+) -> Result<(), Failure> {
     if labels.is_empty() {
         return Ok(());
     }
@@ -352,7 +364,9 @@ async fn label_new_nodes(session: &Session, nodes: &[Candidate], labels: &Labels
         let own = register.node(&node.id).and_then(|node| node.labels.as_ref());
         labels.iter().any(|(key, value)| own.and_then(|own| own.get(key)) != Some(value))
     };
-    let (new, old): (Vec<_>, Vec<_>) = nodes.iter().filter(lacks_labels).partition(|node| node.new_key.is_some());
+    let is_new =
+        |node: &&Candidate| node.new_key.is_some() || UnlabeledNote::of(me, &node.id).names(&node.server.host.to);
+    let (new, old): (Vec<_>, Vec<_>) = nodes.iter().filter(lacks_labels).partition(is_new);
     if !old.is_empty() {
         let names = Vec::from_iter(old.iter().map(|node| node.name.as_str())).join(",");
         let changes = labels.to_string().replace(',', " ");
@@ -360,7 +374,9 @@ async fn label_new_nodes(session: &Session, nodes: &[Candidate], labels: &Labels
             "Nodes that existed keep their labels. To change them: luciactl nodes label {names} {changes}"
         ));
     }
-    set_labels(session, BTreeSet::from_iter(new.iter().map(|node| node.id.clone())), labels).await
+    set_labels(session, BTreeSet::from_iter(new.iter().map(|node| node.id.clone())), labels).await?;
+    nodes.iter().filter(is_new).for_each(|node| UnlabeledNote::of(me, &node.id).remove());
+    Ok(())
 }
 
 /// Returns the results in the order of the items.

@@ -5,13 +5,15 @@ use std::process::{Output, Stdio};
 use lucia_people::api::host_api::OnboardingView;
 use lucia_people::api::owner_api::ApplicationReceipt;
 use lucia_proto::node::prepared_join::PreparedJoin;
-use lucia_proto::orders::{Body, Draft};
+use lucia_proto::orders::{Body, Draft, OrderKind};
 use lucia_proto::pki::key::Fingerprint;
+use lucia_proto::register::RegisteredNode;
 use lucia_proto::test_support::{TestCa, key};
 
 use crate::admissions::{approval_call, joining_machine};
+use crate::jobs::serve;
 use crate::orders::{accept_draft, accept_signature, onboarding_view, parse_json, serve_roster, to_json};
-use crate::server::{Caller, ScriptedController, respond_with, step};
+use crate::server::{Caller, ScriptedController, SeenRequest, member, respond_with, serve_register, step};
 use crate::workstation::{Workstation, assert_exit, program, world};
 
 /// Runs luciactl where ssh leads to this machine as root, and `name` is the script `body`. Its calls are logged in `calls`.
@@ -91,13 +93,55 @@ fn server_cannot_get_labels_for_another_node() {
 }
 
 #[test]
+fn repeated_command_labels_the_server_that_it_began_to_add() {
+    let world = world();
+    let (machine, site, owner) =
+        (joining_machine(&world, 1, "web-9"), Workstation::bare(&world), Workstation::alice(&world, 1));
+    let identity = PreparedJoin::Machine { hostname: "web-9".parse().unwrap(), fingerprint: machine.fingerprint };
+    let add = |host: &str, agent: &str, script| {
+        let server = serve(&world, &owner, script);
+        let output =
+            run_over_ssh(&owner, ("lucia-node-agent", agent), &["nodes", "add", host, "--label", "a=b", "--yes"]);
+        let drafts = server.finish().into_iter().filter(|request| request.line == "POST /api/host/orders");
+        let kind = |request: SeenRequest| parse_json::<Draft>(&request.body).parse().unwrap().body().kind();
+        (output.status.code(), Vec::from_iter(drafts.map(kind)))
+    };
+    let view = OnboardingView {
+        machines: std::iter::once(machine.clone()).collect(),
+        window_expires_at: Some(world.now),
+        ..onboarding_view(&world, "Discovered", "")
+    };
+    let (asks, end) = (respond_with("GET /api/host/onboarding", &view), site.path("end"));
+    let time_out = step(approval_call(&machine), Caller::Alice, move |_, _| {
+        std::fs::write(end, "").map(|()| (200, to_json(&view))).unwrap()
+    });
+    let script = vec![serve_roster(&world), asks, time_out, accept_draft(), accept_signature()];
+    assert_eq!(add("a@b", &agent(&site, &identity), script), (Some(1), vec![OrderKind::Admit]));
+
+    // A second owner has signed since.
+    let register = |number, labels: Option<&str>| {
+        let labels = labels.map(|labels| labels.parse().unwrap());
+        serve_register(&world, number, |it| {
+            it.nodes.push(RegisteredNode { labels, ..member(machine.fingerprint, "web-9") })
+        })
+    };
+    let joins = format!("echo '{}'", to_json(&identity));
+    assert_eq!(add("a@impostor", &joins, vec![register(6, None)]), (Some(0), vec![]));
+    let script = vec![register(6, None), accept_draft(), accept_signature(), register(7, Some("a=b"))];
+    assert_eq!(add("a@b", &joins, script), (Some(0), vec![OrderKind::Label]));
+    // From then on it is a node like any other.
+    assert_eq!(add("a@b", &joins, vec![register(8, Some("a=c"))]), (Some(0), vec![]));
+}
+
+#[test]
 fn login_approves_only_its_own_key_under_the_right_root() {
     let world = world();
     let log_in = |server: &ScriptedController| {
         let status = format!(r#"{{"fleet":"{}","controllerUrls":["https://localhost:{}"]}}"#, world.fleet, server.port);
         let (site, args) =
             (Workstation::bare(&world), ["--via", "site", "--name", "bob", "--no-passphrase", "--no-wait"]);
-        let worker = ("lucia-enrollment-worker", &*format!("echo '{status}'"));
+        let worker =
+            ("lucia-enrollment-worker", &*format!("[ $1 = status ] && echo '{status}' || echo 'Warning: it is down'"));
         let output = run_over_ssh(&site, worker, &[&["--json", "login"], &args[..]].concat());
         (output, Vec::from_iter(site.read("calls").lines().skip(1).map(str::to_owned)))
     };
@@ -114,6 +158,7 @@ fn login_approves_only_its_own_key_under_the_right_root() {
     let own: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
     let [code, key_of_login] = ["verificationCode", "fingerprint"].map(|name| own[name].as_str().unwrap());
     assert_eq!(approvals, [format!("owner approve {code} --fingerprint {key_of_login}")]);
+    assert_exit(&output, 0, "it is down");
 
     let (output, approvals) = log_in(&apply(Some(key(77).public().fingerprint())));
     assert_exit(&output, 1, "code_mismatch");

@@ -46,6 +46,7 @@ fn quick_start_gives_three_nodes_and_can_be_repeated() {
             "systemctl is-active lucia-connector lucia-backup.timer; ls /var/backups/lucia/*; ! systemctl --failed | grep lucia",
         );
         sh(site, "[ -z \"$(find /home/alice ! -user alice)\" ] && luciactl machines | grep 'Not accepting'");
+        assert!(sh(site, "lucia-enrollment-worker doctor").contains("backup setup --to DIR"));
         assert!(alice(site).run("luciactl exec --all -c 'id -u'").contains("site-host"));
 
         let state = "luciactl --json account owners; lucia-enrollment-worker owner pending; luciactl orders | wc -l";
@@ -100,6 +101,19 @@ fn log_in_from_another_computer(lab: &Lab, fleet: &LocalStart) {
     sh(&server, "test ! -e /etc/lucia/root.pem");
     assert_eq!(sh(&fleet.site, "lucia-enrollment-worker owner list"), owners);
     assert_online(fleet, "site-host web-1 web-2");
+
+    // The command that continues after a second owner has signed also sets the labels.
+    root(&fleet.site).run("lucia-enrollment-worker roster policy set admit=two-owners");
+    eventually(&fleet.site, "luciactl account owners | grep -i 'two.owners.*admit'");
+    let add = "luciactl nodes add admin@web-3 --label role=web";
+    let shown = assert_fails(&fleet.site, add, &[], &["second owner"]);
+    let key = sh(&server, "lucia-node-agent key fingerprint");
+    assert!(shown.contains(key.trim()), "{key}: {shown}");
+    finish(alice(&laptop).start("luciactl --context bob sign"), &[("own screen: ", key.trim())]);
+    eventually(&fleet.site, "lucia-enrollment-worker status | grep '4 in the ledger'");
+    assert!(alice(&fleet.site).run(add).contains("added"));
+    sh(&fleet.site, "luciactl nodes --label role=web | grep web-3");
+    root(&fleet.site).run("lucia-enrollment-worker roster policy set admit=allow");
 
     // That fleet's host joins ours. Its own setup must not take the root back.
     sh(&laptop, "rm /etc/lucia/root.pem");
