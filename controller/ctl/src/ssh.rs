@@ -150,7 +150,12 @@ pub(crate) struct RootShell {
 
 impl RootShell {
     pub(crate) fn open(to: &Destination, prompts: Prompts) -> Result<Self, SshError> {
-        let mut shell = Self::spawn(to, prompts).map_err(SshError::Start)?;
+        let patience = if prompts == Prompts::Allowed { COMMAND_WAIT } else { LOGIN_WAIT };
+        Self::log_in(ssh_command(to, prompts), to, prompts, patience)
+    }
+
+    fn log_in(ssh: Command, to: &Destination, prompts: Prompts, patience: Duration) -> Result<Self, SshError> {
+        let mut shell = Self::spawn(ssh, patience).map_err(SshError::Start)?;
         // If ssh has ended already, it has said why.
         let _ = shell.send(&[SCRIPT.as_bytes()]);
         let mut greeting = String::new();
@@ -179,12 +184,7 @@ impl RootShell {
         }
     }
 
-    fn spawn(to: &Destination, prompts: Prompts) -> io::Result<Self> {
-        #[expect(clippy::disallowed_methods, reason = "the user's own ssh has their settings, keys and known hosts")]
-        let mut ssh = Command::new("ssh");
-        ssh.args(OPTIONS).args((prompts == Prompts::Refused).then_some("-oBatchMode=yes"));
-        // Every login shell passes these quotes on unchanged.
-        ssh.args(["--", &to.0, &format!("sh -c 'eval \"$(head -c {})\"'", SCRIPT.len())]);
+    fn spawn(mut ssh: Command, patience: Duration) -> io::Result<Self> {
         let (ours, theirs) = UnixStream::pair()?;
         ssh.stdin(OwnedFd::from(theirs.try_clone()?)).stdout(OwnedFd::from(theirs));
         let mut ssh = ssh.stderr(Stdio::piped()).spawn()?;
@@ -195,7 +195,7 @@ impl RootShell {
         })?;
         let shell = Self { ssh, socket: BufReader::new(ours), messages };
         // macOS refuses this if ssh has ended already, and then nothing waits.
-        let _ = shell.set_patience(if prompts == Prompts::Allowed { COMMAND_WAIT } else { LOGIN_WAIT });
+        let _ = shell.set_patience(patience);
         Ok(shell)
     }
 
@@ -240,6 +240,15 @@ impl Drop for RootShell {
     }
 }
 
+fn ssh_command(to: &Destination, prompts: Prompts) -> Command {
+    #[expect(clippy::disallowed_methods, reason = "the user's own ssh has their settings, keys and known hosts")]
+    let mut ssh = Command::new("ssh");
+    ssh.args(OPTIONS).args((prompts == Prompts::Refused).then_some("-oBatchMode=yes"));
+    // Every login shell passes these quotes on unchanged.
+    ssh.args(["--", &to.0, &format!("sh -c 'eval \"$(head -c {})\"'", SCRIPT.len())]);
+    ssh
+}
+
 fn read_text(from: &mut impl io::Read, size: u64) -> io::Result<String> {
     let mut bytes = Vec::new();
     from.take(size).read_to_end(&mut bytes)?;
@@ -269,6 +278,16 @@ mod tests {
         for bad in bad {
             assert!(bad.parse::<Destination>().is_err(), "{bad:?}");
         }
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "a script stands in for ssh")]
+    fn login_that_hangs_is_given_up() {
+        // It ends by itself, with another error, if nothing stops the wait.
+        let mut ssh = Command::new("sh");
+        ssh.args(["-c", "printf Welcome; exec sleep 60"]);
+        let opened = RootShell::log_in(ssh, &"web-1".parse().unwrap(), Prompts::Refused, Duration::from_millis(200));
+        assert!(opened.is_err_and(|error| matches!(error, SshError::Silent(_)) && !error.needs_user()));
     }
 
     #[test]
