@@ -1,5 +1,6 @@
 // Signing in, and Account: passkeys, sessions and tokens.
 import { QUIET, call, look } from './call.js';
+import { forget } from './forms.js';
 import { refresh } from './refresh.js';
 import { by, main, showError, showNotice } from './notice.js';
 import { asserted, base64, codeOf, sha256, utf8 } from './text.js';
@@ -15,13 +16,29 @@ async function followLinkIfSignedIn() {
 }
 
 // The link of `luciactl page`. Its secret leaves the address bar and the history before it is sent.
+let secret;
 async function signInWithLink() {
-  const secret = /^#link=(.*)$/.exec(location.hash)?.[1];
-  if (secret === undefined) return;
+  if (!location.hash.startsWith('#link=')) return;
+  secret = location.hash.slice('#link='.length);
   history.replaceState(null, '', location.pathname);
-  await call('POST', '/api/host/link-sessions', { secret }).catch((error) => {
-    throw error.code === 'invalid_body' ? new Error('This link is incomplete. Copy all of it. For a new one, run: luciactl page') : error;
-  });
+  await useLink(false);
+}
+
+// Any site can send the browser to a link, so only a click replaces another person's session.
+async function useLink(replace) {
+  const question = by('other-link');
+  if (question) question.hidden = true;
+  try {
+    await call('POST', '/api/host/link-sessions', { secret, replace });
+  } catch (error) {
+    if (error.code === 'invalid_body') throw new Error('This link is incomplete. Copy all of it. For a new one, run: luciactl page');
+    if (error.code !== 'role_required' || !question) throw error;
+    by('other-link-names').textContent = error.message;
+    question.hidden = false;
+    return;
+  }
+  // As in signing out: what one person has typed is not for the next.
+  if (replace) forget();
   location.replace('/');
 }
 // Pasting a link into the sign-in page loads no new document.
@@ -129,6 +146,7 @@ async function remove(path, done) {
 export const ACTS = {
   start: () => Promise.all([signInWithLink(), followLinkIfSignedIn()]),
   'sign-in': signIn,
+  'use-link': () => useLink(true),
   'end-session': async ({ dataset }) => {
     if (!dataset.current) return remove(`sessions/${dataset.code}`, 'Session ended.');
     await call('DELETE', `/api/host/sessions/${dataset.code}`);

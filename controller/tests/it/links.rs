@@ -10,7 +10,7 @@ use lucia_people::api::sign_in::{LINK_LIFETIME, LINKS_PER_OWNER_MAX, SignInLink,
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::owners::owner::Role;
 use lucia_proto::test_support::{OrderWorld, TestOwner};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::owners::{call, publish_roster, site_with_owners, token, with_token};
 use crate::read_only::start_session;
@@ -49,6 +49,25 @@ fn link_signs_in_once_and_only_from_the_page() {
     let entries = audit.read::<AuditView>().entries;
     let sign_ins = entries.iter().filter(|entry| entry.action == AuditAction::SignedIn);
     assert_eq!(sign_ins.map(|entry| entry.via).collect::<Vec<_>>(), [Some(AuditVia::Key), None]);
+}
+
+#[test]
+fn link_replaces_another_persons_session_only_on_request() {
+    let (site, world) = site_with_owners();
+    let open_in = |session: &str, body: &Value| {
+        call_in_session(&site, session, "POST", PeopleCall::SignInWithLink.path(), &body.to_string())
+    };
+    let status_in = |session: &str| call_in_session(&site, session, "GET", "/api/host/nodes", "").status;
+    let first = cookie(&open(&site, &make_link(&site, &world.alice)));
+    let alices = cookie(&open_in(&first, &json!({"secret": make_link(&site, &world.alice).secret})));
+
+    let secret = make_link(&site, &world.bob).secret;
+    assert_eq!(open_in(&alices, &json!({"secret": secret})).code(), "role_required");
+    assert_eq!(status_in(&alices), 200);
+    let replaced: SignedIn = open_in(&alices, &json!({"secret": secret, "replace": true})).read();
+    assert_eq!((replaced.name.as_str(), status_in(&alices)), ("bob", 403));
+    // The cookie of a session that has ended stands in no one's way.
+    assert_eq!(open_in(&alices, &json!({"secret": make_link(&site, &world.victor).secret})).status, 200);
 }
 
 #[test]
@@ -100,6 +119,7 @@ fn link_names_the_configured_origin() {
 mod system {
     use super::*;
     use crate::page_jobs::take_screenshots;
+    use crate::page_orders::add_passkey_on_page;
     use crate::system::axe::{findings_now, load_axe};
     use crate::webdriver::Browser;
 
@@ -145,23 +165,45 @@ mod system {
         }
     }
 
+    /// Follows a link from another site, which sends no cookie with it.
+    fn follow_from_a_file(browser: &Browser, site: &Site, link: &str) {
+        let file = site.file("redirect.html");
+        std::fs::write(&file, format!("<meta http-equiv=\"refresh\" content=\"0;url={link}\">")).unwrap();
+        browser.call("POST", "/url", &json!({"url": format!("file://{}", file.display())}));
+    }
+
+    #[test]
+    fn another_persons_link_needs_a_click() {
+        let ((site, world), axe) = (site_with_owners(), load_axe());
+        let (browser, url) = (Browser::new(&site), format!("https://{NAME}:{}", site.address.port()).parse().unwrap());
+        let follow = |who| follow_from_a_file(&browser, &site, &make_link(&site, who).to_url(&url));
+        let assert_signed_in = |name: &str| {
+            browser.wait_for_path("/");
+            browser.wait_for_element(".who");
+            assert!(browser.is_true(&format!("document.querySelector('.who').textContent.includes('{name}')")));
+        };
+        follow(&world.alice);
+        assert_signed_in("alice");
+        for (choice, name) in [("#other-link a", "alice"), ("[data-act=use-link]", "bob")] {
+            follow(&world.bob);
+            browser.wait_for_element("#other-link:not([hidden])");
+            assert_eq!(findings_now(&browser, &axe), json!([]));
+            take_screenshots(&browser, "sign-in-as-another");
+            browser.click(choice);
+            assert_signed_in(name);
+        }
+    }
+
     #[test]
     fn link_and_passkey_work_under_a_second_name() {
         let (site, world) = site_named(&format!("'{NAME}', 'second.test'"));
         let browser = Browser::with_address("second.test", site.address.port());
         let url = format!("https://second.test:{}", site.address.port());
-        let (file, link) = (site.file("redirect.html"), make_link(&site, &world.alice).to_url(&url.parse().unwrap()));
-        std::fs::write(&file, format!("<meta http-equiv=\"refresh\" content=\"0;url={link}\">")).unwrap();
-        browser.call("POST", "/url", &json!({"url": format!("file://{}", file.display())}));
+        follow_from_a_file(&browser, &site, &make_link(&site, &world.alice).to_url(&url.parse().unwrap()));
         browser.wait_for_path("/");
         browser.add_authenticator();
         browser.go("/account");
-        browser.type_in("#label", "phone");
-        browser.click("#passkey-form button");
-        let code = || browser.run("return document.getElementById('passkey-code').textContent");
-        browser.until("the code of the passkey", |_| code() != "");
-        let approve = PeopleCall::ApprovePasskey.path_for(&code().as_str().unwrap());
-        assert_eq!(call(&site, &world.alice, "POST", &approve, "").status, 200);
+        add_passkey_on_page(&browser, &site, &world);
         browser.click("[data-act=sign-out]");
         browser.wait_for_path("/sign-in");
         take_screenshots(&browser, "sign-in-by-name");

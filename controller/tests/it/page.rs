@@ -241,12 +241,7 @@ mod system {
                return pubKeyCredParams.length ? create({publicKey: {...publicKey, pubKeyCredParams}}) : Promise.reject(new Error('no RS256'));
              }",
         );
-        browser.type_in("#label", "Windows Hello");
-        browser.click("#passkey-form button");
-        let code = || browser.run("return document.getElementById('passkey-code').textContent");
-        browser.until("the code of the passkey", |_| code() != "");
-        let approve = PeopleCall::ApprovePasskey.path_for(&code().as_str().unwrap().to_owned());
-        assert_eq!(call(&site, &world.alice, "POST", &approve, "").status, 200);
+        crate::page_orders::add_passkey_on_page(&browser, &site, &world);
         browser.go("/sign-in");
         browser.click("[data-act='sign-in']");
         browser.wait_for_path("/");

@@ -7,12 +7,12 @@ use std::sync::Arc;
 
 use lucia_controller::config::Config;
 use lucia_controller::http::Timeouts;
-use lucia_people::api::calls::PeopleCall;
 use lucia_proto::test_support::{OrderWorld, key, saved_forms};
 use rustls::pki_types::CertificateDer;
 
 use crate::machine::Machine;
-use crate::owners::{call, publish_roster};
+use crate::owners::publish_roster;
+use crate::page_orders::add_passkey_on_page;
 use crate::site::{NAME, Scratch, Site, settings};
 use crate::slow::wait_until;
 use crate::webdriver::{Browser, target_dir};
@@ -125,12 +125,7 @@ mod system {
         let browser = Browser::with_address(PAGE, port);
         browser.add_authenticator();
         browser.go("/passkeys");
-        browser.type_in("#label", "phone");
-        browser.click("#passkey-form button");
-        let code = || browser.run("return document.getElementById('passkey-code').textContent");
-        browser.until("the code of the passkey", |_| code() != "");
-        let approve = PeopleCall::ApprovePasskey.path_for(&code().as_str().unwrap());
-        assert_eq!(call(&site, &world.alice, "POST", &approve, "").status, 200);
+        add_passkey_on_page(&browser, &site, &world);
         browser.go("/sign-in");
         browser.click("[data-act='sign-in']");
         browser.wait_for_path("/");

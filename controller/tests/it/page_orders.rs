@@ -29,17 +29,22 @@ pub(crate) const KEY: &str =
     "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAABAgMEBQYHCAkKCwwNDg8QERITFBUWFxgZGhscHR4f alice@laptop";
 const PRINT: &str = "SHA256:";
 
+/// Fills in the form that is shown, and has alice approve the passkey.
+pub(crate) fn add_passkey_on_page(browser: &Browser, site: &Site, world: &OrderWorld) {
+    browser.type_in("#label", "laptop");
+    browser.click("#passkey-form button");
+    browser.until("the code of the passkey", |browser| !element_text(browser, "passkey-code").is_empty());
+    let code: VerificationCode = element_text(browser, "passkey-code").parse().unwrap();
+    assert_eq!(call(site, &world.alice, "POST", &PeopleCall::ApprovePasskey.path_for(&code), "").status, 200);
+}
+
 /// A browser in which alice has signed in.
 pub(crate) fn signed_in(site: &Site, world: &OrderWorld) -> Browser {
     let browser = Browser::new(site);
     browser.add_authenticator();
     browser.go("/passkeys");
     browser.wait_for_path("/passkeys");
-    browser.type_in("#label", "laptop");
-    browser.click("#passkey-form button");
-    browser.until("the code of the passkey", |browser| !element_text(browser, "passkey-code").is_empty());
-    let code: VerificationCode = element_text(&browser, "passkey-code").parse().unwrap();
-    assert_eq!(call(site, &world.alice, "POST", &PeopleCall::ApprovePasskey.path_for(&code), "").status, 200);
+    add_passkey_on_page(&browser, site, world);
     browser.go("/sign-in");
     browser.click("[data-act='sign-in']");
     browser.wait_for_path("/");

@@ -54,7 +54,11 @@ pub(super) async fn make_link(state: &AppState, request: &CheckedCall<'_>) -> Re
 pub(super) async fn sign_in_with_link(state: &AppState, request: &CheckedCall<'_>) -> Result<HttpAnswer, Refusal> {
     let (form, from) = (request.json_body::<on::SignInWithLink>()?, request.source_address()?);
     state.shared.origins.check_origin(request.headers)?;
-    let begun = run_blocking(state, move |parts| parts.people.sign_in_with_link(&form.secret, from)).await?;
+    let signed_in = auth::session_token(request.headers).filter(|_| !form.replace);
+    let signed_in = signed_in.and_then(|token| state.shared.parts.people.authenticate_session(token, false).ok());
+    let begun =
+        run_blocking(state, move |parts| parts.people.sign_in_with_link(&form.secret, signed_in.as_ref(), from))
+            .await?;
     answer_sign_in(state, request, begun)
 }
 

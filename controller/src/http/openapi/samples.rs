@@ -337,7 +337,7 @@ fn people() -> Vec<Sample> {
             "SignInLink",
             json!({"secret": format!("t1.{}", "A".repeat(43)), "expiresAt": AT, "pageOrigin": "https://page.test"}),
         ),
-        Sample::new::<LinkForm>("LinkForm", json!({"secret": format!("t1.{}", "A".repeat(43))})),
+        Sample::new::<LinkForm>("LinkForm", json!({"secret": format!("t1.{}", "A".repeat(43)), "replace": true})),
         Sample::new::<SignedIn>("SignedIn", json!({"name": "alice", "role": "owner", "expiresAt": AT})),
         Sample::new::<PasskeyReceipt>("PasskeyAsked", json!({"code": CODE, "expiresAt": AT})),
         Sample::new::<PasskeyView>("PasskeyView", passkey.clone()),

@@ -39,6 +39,7 @@ pub(in crate::parts) trait CredentialScope {
 }
 
 /// A passkey or a link starts sessions of the page.
+#[derive(Clone)]
 pub(super) struct SignInScope;
 
 impl CredentialScope for SignInScope {

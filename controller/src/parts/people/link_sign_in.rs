@@ -7,12 +7,12 @@ use lucia_people::api::sign_in::{LINK_LIFETIME, SignInLink};
 use lucia_people::api::token::TokenSecret;
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::code::Code;
-use lucia_proto::owners::owner::PageOrigin;
+use lucia_proto::owners::owner::{Owner, PageOrigin};
 use lucia_proto::pki::key::Fingerprint;
 
 use super::People;
 use super::credential::{Credential, CredentialEnd, SignInScope};
-use super::sign_in::NewSession;
+use super::sign_in::{NewSession, SessionUser};
 use crate::lock::lock;
 use crate::parts::audit::{AuditedChange, Requester};
 use crate::refusal::Refusal;
@@ -22,6 +22,13 @@ fn link_refusal(log_detail: &str) -> Refusal {
     let message = "This link has been used, has expired, or is not for this site. A link works once, within 2 minutes. For a \
          new one, run: luciactl page";
     Refusal::with_private_reason(Code::ActorRequired, message, log_detail)
+}
+
+fn require_same_person(signed_in: Option<&SessionUser>, of_link: &Owner) -> Result<(), Refusal> {
+    signed_in.filter(|user| user.id != of_link.id).map_or(Ok(()), |user| {
+        let message = format!("You are signed in as {}, and this link signs in as {}.", user.name, of_link.name);
+        Err(Refusal::new(Code::RoleRequired, message))
+    })
 }
 
 impl People {
@@ -47,13 +54,24 @@ impl People {
 
     /// Uses up a link, and starts a session that ends with the key that made it.
     ///
+    /// It must not replace the session of `signed_in` with another person's, since any site can send a browser to a link.
+    ///
     /// # Errors
-    /// `too_many_requests`, `actor_required`, `persistence_failed`.
-    pub fn sign_in_with_link(&self, secret: &TokenSecret, from: IpAddr) -> Result<NewSession, Refusal> {
+    /// `too_many_requests`, `actor_required`, `persistence_failed`; `role_required` if the link is another person's.
+    pub fn sign_in_with_link(
+        &self,
+        secret: &TokenSecret,
+        signed_in: Option<&SessionUser>,
+        from: IpAddr,
+    ) -> Result<NewSession, Refusal> {
         self.sign_in_rates.charge_call(from, self.clock.since_boot())?;
-        let credential = lock(&self.links).take(secret).ok_or_else(|| link_refusal("unknown link"))?;
+        let credential = lock(&self.links).find(secret).ok_or_else(|| link_refusal("unknown link"))?;
         let check = self.credential_check();
         let owner = check.find_owner(&credential).ok_or_else(|| link_refusal("the link or its key has ended"))?;
+        require_same_person(signed_in, owner)?;
+        if !lock(&self.links).remove(secret) {
+            return Err(link_refusal("the link was used in the meantime"));
+        }
         let (begun, session) = self.prepare_session(owner, credential.keys, None, from)?;
         lock(&self.sessions).insert_evicting_lru(&begun.token, session);
         tracing::info!(owner = %owner.name, %from, "signed in to the page with a link");

@@ -21,11 +21,16 @@ impl Links {
         self.0.push((secret.digest(), credential));
     }
 
-    /// Removes a link and returns its credential, which may have ended.
-    pub(super) fn take(&mut self, secret: &TokenSecret) -> Option<Credential<SignInScope>> {
+    /// Returns a link's credential, which may have ended.
+    pub(super) fn find(&self, secret: &TokenSecret) -> Option<Credential<SignInScope>> {
         let wanted = secret.digest();
-        let at = self.0.iter().position(|(hash, _)| *hash == wanted)?;
-        Some(self.0.remove(at).1)
+        self.0.iter().find(|(hash, _)| *hash == wanted).map(|(_, credential)| credential.clone())
+    }
+
+    /// Returns whether it was there.
+    pub(super) fn remove(&mut self, secret: &TokenSecret) -> bool {
+        let wanted = secret.digest();
+        self.0.extract_if(.., |(hash, _)| *hash == wanted).next().is_some()
     }
 
     pub(super) fn remove_expired(&mut self, check: &CredentialCheck) {

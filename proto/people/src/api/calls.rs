@@ -315,8 +315,8 @@ calls! {
     SignIn: "POST" "/api/host/sessions", RateLimited, SIGN_IN_MAX, sign_in::SignIn => sign_in::SignedIn, [Code::ActorRequired, Code::ChallengeRefused, Code::TooManyRequests];
     /// Creates the secret of a link that signs the caller in to the page, once and within 2 minutes. Takes the owner key.
     MakeLink: "POST" "/api/host/links", Access::change_own_data(AuditAction::SignedIn, Proof), 0, () => sign_in::SignInLink, [Code::PersistenceFailed];
-    /// Signs in to the page with the secret of a one-time link.
-    SignInWithLink: "POST" "/api/host/link-sessions", RateLimited, HOST_BODY_MAX, sign_in::LinkForm => sign_in::SignedIn, [Code::ActorRequired, Code::TooManyRequests, Code::PersistenceFailed];
+    /// Signs in to the page with the secret of a one-time link. If another person is signed in there, it needs `replace`, or else answers `role_required` and keeps the link.
+    SignInWithLink: "POST" "/api/host/link-sessions", RateLimited, HOST_BODY_MAX, sign_in::LinkForm => sign_in::SignedIn, [Code::ActorRequired, Code::RoleRequired, Code::TooManyRequests, Code::PersistenceFailed];
     /// Starts a read-only session: for 12 hours, the given key may sign calls that only read. One that follows an order lasts until it is unused for 15 minutes. Takes the owner key.
     StartReadOnly: "POST" "/api/host/read-only-sessions", Access::change_own_data(AuditAction::SignedIn, Proof), HOST_BODY_MAX, ReadOnlyForm => ReadOnlyView, [Code::BadKey, Code::PersistenceFailed];
     /// Lists the caller's sessions. The operator sees all sessions.

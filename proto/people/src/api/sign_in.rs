@@ -95,6 +95,9 @@ impl SignInLink {
 pub struct LinkForm {
     /// The secret in the link's fragment.
     pub secret: TokenSecret,
+    /// Whether it may replace another person's session in this browser. The page sets it only after a click.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub replace: bool,
 }
 
 /// Response of a sign-in, sent along with the cookie.
