@@ -25,7 +25,7 @@ use crate::api::thresholds::Thresholds;
 use crate::diagnosis::disks::{ignore_label, is_ignored, percent_used, watched_disks};
 use crate::text::display::describe_refusal_fix;
 use lucia_proto::base::ids::NodeId;
-use lucia_proto::base::limits::{LEAF_BACKDATE, LEAF_LIFETIME};
+use lucia_proto::base::limits::{HEARTBEAT_FRESH, LEAF_BACKDATE, LEAF_LIFETIME};
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::text::{escape, format_duration};
 use lucia_proto::base::time::UnixTime;
@@ -418,6 +418,12 @@ fn is_in_new_certificate_grace(node: &NodeLine, now: UnixTime) -> bool {
     issued.is_some_and(|issued| now < issued.plus(GRACE_PERIOD))
 }
 
+/// Returns whether the roster is so new that a healthy node may not have reported it. Its version is its time.
+fn is_in_new_roster_grace(orders: Readiness, now: UnixTime) -> bool {
+    // One heartbeat fetches it, and the next reports it. An order wakes the node, so none waits for that.
+    matches!(orders, Readiness::OlderRoster(_, newest) if now.secs().abs_diff(newest) < HEARTBEAT_FRESH.as_secs())
+}
+
 /// A refused order for a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RefusedOrder {
@@ -505,6 +511,7 @@ impl Diagnosis {
         let wrong = orders.describe_problem().filter(|_| {
             (input.orders.is_some() || node.state == Liveness::Online)
                 && !(orders.is_transient() && is_in_new_certificate_grace(node, now))
+                && !is_in_new_roster_grace(orders, now)
         });
         // On a frozen node, the other name may be the clone's.
         let name = node

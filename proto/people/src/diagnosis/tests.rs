@@ -217,6 +217,18 @@ fn unfinished_removal_is_reported_before_the_node_can_get_it() {
 }
 
 #[test]
+fn node_has_time_to_report_a_new_roster() {
+    let mut view = view(HEALTHY, NO_SAMPLES);
+    // A new certificate has a grace period of its own.
+    view.node.certificate_expires_at = view.node.certificate_expires_at.map(|at| at.minus(Duration::from_secs(3600)));
+    let now = view.server_time.secs();
+    for (changed_at, is_healthy) in [(now, true), (now - 70, true), (now - 120, false), (now + 3600, false)] {
+        view.orders.as_mut().unwrap().roster_newest = changed_at;
+        assert_eq!(Diagnosis::from_view(&view, &[]).is_healthy(), is_healthy, "{changed_at} at {now}");
+    }
+}
+
+#[test]
 fn paused_orders_are_the_last_finding() {
     let mut view = view(HEALTHY, NO_SAMPLES);
     assert_eq!(
