@@ -127,7 +127,7 @@ fn format_onboarding(view: &OnboardingView, screen: Screen) -> String {
     if view.machines.is_empty() && view.announcements.is_empty() {
         out.push('\n');
         out.push_str(match view.window_expires_at {
-            None => "No machines are waiting. To add running servers: luciactl machines approve\nFor an installer: luciactl machines open\n",
+            None => "No machines are waiting. To add running servers: luciactl nodes add USER@HOST\nWithout ssh: luciactl machines approve\nFor an installer: luciactl machines open\n",
             Some(_) => "No machines are waiting. Run lucia-node-agent join, or start the installer, on a machine.\n",
         });
     }
