@@ -151,13 +151,17 @@ impl Config {
     }
 
     pub(crate) fn parse(text: &str) -> Result<Self, Failure> {
-        Self::parse_draft(text, &BTreeMap::new())
+        Self::parse_draft(text, None, &BTreeMap::new())
     }
 
-    /// Takes the text of the files in `unwritten` from there.
-    pub(crate) fn parse_draft(text: &str, unwritten: &BTreeMap<PathBuf, String>) -> Result<Self, Failure> {
+    /// Takes the text of the files in `unwritten` from there. Errors about the receiver `typed` use the words of `add`.
+    pub(crate) fn parse_draft(
+        text: &str,
+        typed: Option<&ReceiverName>,
+        unwritten: &BTreeMap<PathBuf, String>,
+    ) -> Result<Self, Failure> {
         let raw: RawConfig = parse_toml(text)?;
-        let table = |prefix: &str| Table { prefix: prefix.to_owned(), unwritten };
+        let table = |prefix: &str| Table { prefix: prefix.to_owned(), is_typed: false, unwritten };
         let (top, files) = (table(""), raw.named_files());
         files.iter().try_for_each(|file| require_visible(file))?;
         let offline_after = raw.offline_after.as_deref().map_or(Some(OFFLINE_AFTER), parse_duration);
@@ -172,7 +176,8 @@ impl Config {
         }
         let page_url = raw.page_url.map(|url| top.page_url(&url)).transpose()?;
         let receiver = |(name, raw): (ReceiverName, RawReceiver)| {
-            table(&format!("alerts.{name}.")).receiver(raw, &zone, page_url.clone()).map(|receiver| (name, receiver))
+            let table = Table { is_typed: typed == Some(&name), ..table(&format!("alerts.{name}.")) };
+            table.receiver(raw, &zone, page_url.clone()).map(|receiver| (name, receiver))
         };
         let state_dir = raw.state_dir.unwrap_or_else(|| DEFAULT_STATE_DIR.into());
         if !state_dir.is_absolute() {
@@ -193,19 +198,34 @@ impl Config {
 /// Checks one table's settings.
 struct Table<'a> {
     prefix: String,
+    /// Whether they come from the arguments of `add`.
+    is_typed: bool,
     unwritten: &'a BTreeMap<PathBuf, String>,
 }
 
 impl Table<'_> {
+    /// Returns what the user knows a setting as. `add` keeps a receiver's filters, which only the file has.
+    fn name(&self, setting: &str) -> String {
+        match (self.is_typed, setting) {
+            (true, "ntfy" | "gotify" | "slack" | "discord" | "webhook") => "the URL".to_owned(),
+            (true, "email") => "each recipient".to_owned(),
+            (true, "token-file") => "the token".to_owned(),
+            (true, "password-file") => "the password".to_owned(),
+            (true, "secret-file") => "the signing secret".to_owned(),
+            (true, "smtp" | "from" | "user" | "ca-file" | "certificate-sha256") => format!("--{setting}"),
+            _ => format!("{}{setting}", self.prefix),
+        }
+    }
+
     fn invalid(&self, setting: &str, rule: impl std::fmt::Display) -> Failure {
-        Failure::new(format!("{}{setting} {rule}", self.prefix))
+        Failure::new(format!("{} {rule}", self.name(setting)))
     }
 
     fn secret(&self, setting: &str, file: &Path) -> Result<String, Failure> {
         self.unwritten
             .get(file)
             .map_or_else(|| read_secret(file), |text| trim_secret(file, text))
-            .or_failed(format!("{}{setting}", self.prefix))
+            .or_failed(self.name(setting))
     }
 
     /// Reads a secret that goes into a header.
@@ -241,7 +261,7 @@ impl Table<'_> {
             (Some(file), None) => self
                 .read_ca_file(&file)
                 .and_then(|pem| Trust::from_ca_pem(&text_file::decode_trimmed(&pem)?))
-                .or_failed(format!("{}ca-file", self.prefix))?,
+                .or_failed(self.name("ca-file"))?,
             (None, Some(hex)) => Trust::pinned(
                 Digest::parse_lenient(&hex.replace(':', ""))
                     .map_err(|_| self.invalid("certificate-sha256", "must be 64 hexadecimal digits"))?,
@@ -330,7 +350,7 @@ impl Table<'_> {
         };
         let text = secret_file.map(|file| self.secret("secret-file", &file)).transpose()?.unwrap_or_default();
         let keys: Option<Vec<_>> = text.split_whitespace().map(key).collect();
-        let rule = "must name a file with one or two lines of whsec_ and 24 to 64 bytes in base64. To make such a line: \
+        let rule = "must contain one or two lines of whsec_ and 24 to 64 bytes in base64. To make such a line: \
                     echo whsec_$(openssl rand -base64 32)";
         keys.filter(|keys| matches!(keys.len(), 1 | 2))
             .map(Protocol::Webhook)

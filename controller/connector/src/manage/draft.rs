@@ -48,8 +48,12 @@ impl Draft {
     /// Reads a draft from standard input, and returns its receiver if all the settings are valid.
     pub(crate) fn read_receiver() -> Result<ReceiverSettings, Failure> {
         let draft: Self = serde_json::from_reader(io::stdin().lock())?;
-        let mut config = Config::parse_draft(&draft.settings, &draft.files)?;
-        config.receivers.remove(&draft.name).ok_or_else(|| Failure::new("the draft has no such receiver"))
+        draft.check()
+    }
+
+    fn check(&self) -> Result<ReceiverSettings, Failure> {
+        let mut config = Config::parse_draft(&self.settings, Some(&self.name), &self.files)?;
+        config.receivers.remove(&self.name).ok_or_else(|| Failure::new("the draft has no such receiver"))
     }
 }
 
@@ -63,4 +67,31 @@ pub(crate) async fn send_test(receiver: ReceiverSettings) -> Result<(), Failure>
         };
         Failure::new(format!("{host} did not take the test message: {error}{hint}"))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn error_names_what_was_typed() {
+        let ntfy = "ntfy = 'https://example.org/a'\n";
+        for (settings, start) in [
+            ("ntfy = 'example.org'".to_owned(), "the URL "),
+            (format!("{ntfy}token-file = '/typed'"), "the token "),
+            (format!("{ntfy}ca-file = '/typed'"), "--ca-file"),
+            (format!("{ntfy}certificate-sha256 = 'ab'"), "--certificate-sha256 "),
+            ("webhook = 'https://example.org'\nsecret-file = '/typed'".to_owned(), "the signing secret "),
+            ("email = 'a'\nsmtp = 'smtp://example.org'".to_owned(), "each recipient "),
+            ("email = 'a@example.org'\nfrom = 'a@example.org'\nsmtp = 'example.org'".to_owned(), "--smtp "),
+            // These were in the file before.
+            (format!("{ntfy}only = ['x']"), "alerts.new.only "),
+            (format!("{ntfy}[alerts.old]\nslack = 'x'"), "alerts.old.slack "),
+        ] {
+            let (name, files) = ("new".parse().unwrap(), [("/typed".into(), "two words".to_owned())].into());
+            let draft = Draft { name, settings: format!("[alerts.new]\n{settings}"), files };
+            let error = draft.check().err().unwrap().to_string();
+            assert!(error.starts_with(start), "{error}");
+        }
+    }
 }

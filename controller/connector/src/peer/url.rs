@@ -40,7 +40,9 @@ impl Url {
             *schemes.iter().find(|(scheme, _)| uri.scheme_str() == Some(scheme)).ok_or_else(invalid)?;
         let authority = uri.authority().ok_or_else(invalid)?;
         if authority.as_str().contains('@') {
-            return Err("must not contain a user or a password; use user and password-file".to_owned());
+            return Err(
+                "must not contain a user or a password; use --user, or the settings user and password-file".to_owned()
+            );
         }
         let port = match authority.port_u16() {
             None if authority.as_str() == authority.host() => usual_port,
