@@ -9,5 +9,6 @@ mod lints;
 mod names;
 mod sizes;
 mod tree;
+mod units;
 mod vectors;
 mod words;
