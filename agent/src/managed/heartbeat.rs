@@ -432,6 +432,7 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
         let mut updates = self.shared.updates.summary.borrow().clone();
         if let Some(detail) = updates.as_mut().and_then(|updates| updates.detail.as_mut()) {
             detail.gaps.take_if(|_| !self.faults);
+            detail.offer.take_if(|_| !self.faults);
         }
         Ok(report.inspect_err(unsent).ok().map(|report| attach_updates_that_fit(report, updates, self.details)))
     }

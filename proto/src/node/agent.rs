@@ -116,6 +116,7 @@ pub fn supported_features() -> Features {
         LOG_SEARCH,
         WHOLE_OUTPUT,
         crate::node::updates::PACKAGE_LIST,
+        crate::node::updates::PATCH_RUNS,
     ]);
     let names: Vec<FeatureName> = words.filter_map(|word| word.parse().ok()).collect();
     Features::try_from(names).unwrap_or_default()

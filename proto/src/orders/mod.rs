@@ -62,12 +62,13 @@ pub use kinds::remove_identity::RemoveIdentity;
 pub use kinds::rename::RenameNode;
 pub use kinds::restart::Restart;
 pub use kinds::restart_service::{BadServiceName, RestartService, ServiceName};
+pub use kinds::run_steps::{RunSteps, StepScript};
 pub use kinds::ssh_key::{
     BadPlainSshKey, GrantKey, KeySet, LabelledKey, PlainSshKey, RevokeKey, SshKeyOrder, ssh_key_subject,
 };
 pub use kinds::stack::{DeleteStackData, StackAction, StackDeploy, StackOrder, StackRollbackTo, short_revision_id};
 pub use kinds::update_agent::{ReleaseArchive, UpdateAgent};
-pub use kinds::updates::{InstallUpdates, UpdateScope};
+pub use kinds::updates::{InstallUpdates, RebootRule, UpdateScope};
 pub use memory::{Order, OrderMemory};
 pub use passkey::{Assertion, AssertionError, order_challenge as passkey_challenge, verify_assertion};
 pub use refusal::{OrderCode, OrderRefusal};

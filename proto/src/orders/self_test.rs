@@ -54,7 +54,7 @@ fn sign_restart(
         issued_at: now,
         terms: Terms::Once { not_after: now.plus(Duration::from_secs(60)), nonce: Nonce::from_bytes(&[0; 32]) },
     };
-    let draft = Draft::new(head, &Body::Restart(Restart { anyway: false }))?;
+    let draft = Draft::new(head, &Body::Restart(Restart::default()))?;
     let draft = draft.parse()?;
     Ok(draft.with_signatures(vec![draft.sign(owner.clone(), key)]))
 }

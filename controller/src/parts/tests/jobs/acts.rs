@@ -185,7 +185,7 @@ fn security_updates_resolve_no_failure_of_all_updates() {
     for (scope, exit_code, failures) in
         [(All, 1, 1), (Security, 0, 1), (Security, 1, 1), (All, 0, 0), (Security, 1, 1), (Security, 0, 0)]
     {
-        let body = Body::InstallUpdates(lucia_proto::orders::InstallUpdates { scope, held_too: false });
+        let body = Body::InstallUpdates(lucia_proto::orders::InstallUpdates::new(scope, false));
         let order = story.draft_as_alice(&body, story.node.id());
         story.sign(&order).unwrap();
         story.report_end(order, exit_code, "");

@@ -57,7 +57,7 @@ impl JobFixture {
         let form = RolloutForm {
             nodes,
             kind: OrderKind::InstallUpdates,
-            body: Body::InstallUpdates(InstallUpdates { scope: UpdateScope::All, held_too: false }).to_text().unwrap(),
+            body: Body::InstallUpdates(InstallUpdates::new(UpdateScope::All, false)).to_text().unwrap(),
             first: "1".into(),
             then: then.into(),
             rules,
