@@ -3,7 +3,9 @@
 use serde::{Deserialize, Serialize};
 
 use crate::base::bounded::{Counted, List, Text};
+use crate::base::digest::Digest;
 use crate::base::time::UnixTime;
+use crate::base::version_list::PackageVersions;
 use crate::stacks::names::StackName;
 
 /// The name of a package or service, or a version.
@@ -42,6 +44,40 @@ pub struct UpdateDetail {
     pub other_upgraders: List<PackageText, 4>,
     /// What the counts leave out; see [`FAULTS`](super::faults::FAULTS).
     pub gaps: Option<UpdateGaps>,
+    /// What an owner needs to sign a list of versions. It is sent where `gaps` is.
+    pub offer: Option<UpdateOffer>,
+}
+
+/// The feature of an agent that reports its [`UpdateOffer`], checks its health after an installation or a restart, and
+/// reads the optional members of those orders.
+pub const PATCH_RUNS: &str = "patch-runs";
+
+/// The rest of what an installation could bring.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct UpdateOffer {
+    /// The same on all nodes that are offered the same versions, so that one list serves for all of them.
+    pub digest: Digest,
+    /// The first packages that are not in the count.
+    pub uncounted: List<UncountedPackage, 64>,
+}
+
+/// A new package that an update needs, or an update that needs `heldToo`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct UncountedPackage {
+    /// Its name.
+    pub name: PackageText,
+    /// The available version.
+    pub candidate: PackageText,
+    /// Whether installing the security updates brings it.
+    pub security: bool,
+    /// Whether the node does not have it yet.
+    pub is_new: bool,
+    /// Whether it comes only with `heldToo`.
+    pub needs_held_too: bool,
 }
 
 /// What a node's counts of updates leave out.
@@ -80,6 +116,8 @@ pub enum KeptBackReason {
     Engine,
     /// It needs a package to be removed, or one that cannot be installed.
     Dependencies,
+    /// The order does not list the version that is offered, or a package that this needs. Only in a result.
+    Unsigned,
 }
 
 /// The feature of an agent that accepts `from` in `check-updates`.
@@ -130,6 +168,26 @@ pub struct UpdatesResult {
     pub services_to_restart: Option<Counted<PackageText, 16>>,
     /// Whether the machine needs a reboot.
     pub restart_required: bool,
+    /// The services that the job restarted, if there are any.
+    pub restarted_services: Option<Counted<PackageText, 16>>,
+    /// All new versions, if `upgraded` or `added` is incomplete and they fit.
+    pub versions: Option<PackageVersions>,
+}
+
+impl UpdatesResult {
+    /// Returns all new versions, unless some are not known.
+    #[must_use]
+    pub fn installed_versions(&self) -> Option<PackageVersions> {
+        let (listed, mut versions) =
+            (self.upgraded.first.iter().chain(self.added.first.iter()), PackageVersions::default());
+        if (listed.clone().count() as u64) < u64::from(self.upgraded.count) + u64::from(self.added.count) {
+            return self.versions.clone();
+        }
+        for PackageChange { name, from, to } in listed {
+            versions.insert(name.as_str(), to.as_str(), from.is_none()).ok()?;
+        }
+        Some(versions)
+    }
 }
 
 /// One package before and after.

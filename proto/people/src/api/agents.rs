@@ -12,7 +12,8 @@ use lucia_proto::node::agent::{self, AgentVersion, SupportedKinds};
 use lucia_proto::node::agent_update::{LastUpdate, PACKAGE_VERSION, UpdateStage};
 use lucia_proto::node::feature::FeatureName;
 use lucia_proto::node::heartbeat::{HeartbeatFields, Message};
-use lucia_proto::orders::OrderKind;
+use lucia_proto::node::updates::PATCH_RUNS;
+use lucia_proto::orders::{Body, OrderKind};
 use lucia_proto::owners::policy::Rule;
 use serde::{Deserialize, Serialize};
 
@@ -59,6 +60,9 @@ pub struct AgentLine {
     /// Whether its policy file cannot be used, so that it refuses new orders.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_invalid_policy: bool,
+    /// Whether the agent is too old for lists of versions, for the steps of a patch run, and to check its health.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_patch_runs: bool,
 }
 
 /// The last update of a node's agent, as the node reports it.
@@ -175,6 +179,7 @@ impl AgentLine {
             kinds,
             is_removed: false,
             has_invalid_policy: heartbeat.extensions.get(agent::INVALID_POLICY).is_some(),
+            lacks_patch_runs: !heartbeat.features.has(PATCH_RUNS),
         }
     }
 
@@ -217,6 +222,22 @@ impl AgentLine {
         };
         Obstacle::ALL.into_iter().filter_map(line).collect()
     }
+}
+
+/// Says what an agent that [lacks patch runs](AgentLine::lacks_patch_runs) does with this order, unless that is the same.
+#[must_use]
+pub fn describe_old_agent(body: &Body) -> Option<&'static str> {
+    let is_refused = match body {
+        Body::InstallUpdates(install) => install.needs_patch_runs(),
+        Body::Restart(restart) => !restart.steps.is_default(),
+        Body::RestartService(_) => false,
+        _ => return None,
+    };
+    Some(if is_refused {
+        "the agent is too old for this order, and will refuse it; update it with luciactl agents update"
+    } else {
+        "the agent is too old to check the node's health afterwards; update it with luciactl agents update"
+    })
 }
 
 impl Obstacle {

@@ -217,8 +217,8 @@ pub struct LogView {
     pub restarted: bool,
 }
 
-/// Returns whether only owners and the operator may read the body of such an order, because it may hold secrets.
+/// Returns whether only owners and the operator may read this body, because it has a script, which may hold secrets.
 #[must_use]
-pub fn is_body_owner_only(kind: OrderKind) -> bool {
-    kind == OrderKind::Exec
+pub fn is_body_owner_only(body: &lucia_proto::orders::Body) -> bool {
+    body.governing_kinds().any(|kind| kind == OrderKind::Exec)
 }

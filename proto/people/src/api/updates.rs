@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 
+use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::UnixTime;
@@ -48,6 +49,8 @@ pub struct UpdatesLine {
     pub kept_back: u32,
     /// What the counts leave out; absent if its agent has not reported that.
     pub gaps: Option<UpdateGaps>,
+    /// The same for all nodes that are offered the same versions; absent if its agent has not reported that.
+    pub offer: Option<Digest>,
     /// Whether it needs a reboot.
     pub restart_required: bool,
     /// Other programs that upgrade it.
@@ -87,6 +90,7 @@ impl UpdatesLine {
             security_count: updates.map_or(0, |updates| updates.security_count),
             kept_back: detail.map_or(0, |detail| detail.kept_back.count),
             gaps: detail.and_then(|detail| detail.gaps.clone()),
+            offer: detail.and_then(|detail| Some(detail.offer.as_ref()?.digest)),
             restart_required: updates.is_some_and(|updates| updates.restart_required),
             other_upgraders: detail.map(|detail| detail.other_upgraders.to_vec()).unwrap_or_default(),
             message: updates.and_then(|updates| shorten(updates.message.as_ref()?.as_str())),

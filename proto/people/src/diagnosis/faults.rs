@@ -156,7 +156,7 @@ impl NodeFault {
                         "the security update of {name} is kept back, because it restarts containers. Run: luciactl updates \
                          install {node} --held-too"
                     ),
-                    KeptBackReason::Dependencies => format!(
+                    KeptBackReason::Dependencies | KeptBackReason::Unsigned => format!(
                         "the security update of {name} needs a removal, or a package that is kept back or unavailable. See \
                          which on the node with `apt-get --simulate install {name}`. {check}"
                     ),

@@ -96,6 +96,14 @@ pub fn install_result_sections(result: &UpdatesResult) -> UpdateSections {
         ("Added", lines_with_remainder(&result.added, change)),
         ("Kept back", lines_with_remainder(&result.kept_back, describe_kept_back)),
         ("Config to review", lines_with_remainder(&result.config_files, ToString::to_string)),
+        (
+            "Restarted",
+            result
+                .restarted_services
+                .iter()
+                .flat_map(|units| lines_with_remainder(units, ToString::to_string))
+                .collect(),
+        ),
         ("Services to restart", describe_services_to_restart(result.services_to_restart.as_ref())),
         ("Reboot", result.restart_required.then(|| "needed".to_owned()).into_iter().collect()),
     ])
@@ -106,6 +114,7 @@ fn describe_kept_back(package: &KeptBack) -> String {
         KeptBackReason::Held => "held or pinned on the node",
         KeptBackReason::Engine => "restarts containers; include it with --held-too",
         KeptBackReason::Dependencies => "needs a removal, or a package that is unavailable or out of scope",
+        KeptBackReason::Unsigned => "not in the signed list, or needs a package that is not",
     };
     format!("{} ({why})", package.name)
 }

@@ -14,6 +14,7 @@ pub(super) mod remove_identity;
 pub(super) mod rename;
 pub(super) mod restart;
 pub(super) mod restart_service;
+pub(super) mod run_steps;
 pub(super) mod ssh_key;
 pub(super) mod stack;
 pub(super) mod update_agent;

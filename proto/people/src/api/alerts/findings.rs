@@ -184,9 +184,12 @@ pub fn failed_jobs_by_node(drafts: &[DraftLine], now: UnixTime) -> BTreeMap<&Nod
         for one in &draft.stages {
             let has_failed =
                 matches!(one.stage, NodeStage::Failed | NodeStage::Killed | NodeStage::TimedOut | NodeStage::Lost);
-            // Installing only the security updates says nothing about the others.
+            // Installing only some updates says nothing about the others.
             let is_narrow = draft.kind == OrderKind::InstallUpdates
-                && draft.about.as_ref().is_some_and(|about| about.as_str().starts_with("security"));
+                && draft
+                    .about
+                    .as_ref()
+                    .is_some_and(|about| ["security", "chosen"].iter().any(|scope| about.as_str().starts_with(scope)));
             let key = |is_narrow| (&one.node_id, job_subject(draft), is_narrow);
             let is_latest = (has_failed || one.stage == NodeStage::Done)
                 && !seen.contains(&key(false))
