@@ -1,13 +1,16 @@
 //! The update check, which PID 1 runs as `lucia-node-agent check-updates`.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use lucia_daemon::clock::SystemClock;
 use lucia_daemon::failure::Failure;
+use lucia_proto::base::digest::Digest;
+use lucia_proto::base::json;
 use lucia_proto::base::limits::UPDATE_COUNT_MAX;
 use lucia_proto::base::time::Clock as _;
 use lucia_proto::node::heartbeat::{Message, UpdateState, Updates};
-use lucia_proto::node::updates::{Package, UpdateDetail, UpdateGaps};
+use lucia_proto::node::updates::{Package, UncountedPackage, UpdateDetail, UpdateGaps, UpdateOffer};
 use lucia_proto::orders::{InstallUpdates, UpdateScope};
 use tokio::time::Instant;
 
@@ -55,7 +58,7 @@ fn count_updates(root: &Root, force_refresh: bool) -> Result<Updates, Failure> {
     let not_refreshed = refresh_lists_if_due(root, force_refresh).err();
     let lists_from = machine::lists_updated_at(root, SystemClock.now());
     let survey = AptSurvey::read(root)?;
-    let order = |scope| InstallUpdates { scope, held_too: false };
+    let order = |scope| InstallUpdates::new(scope, false);
     let plan = |scope| survey.plan_upgrade(root, &order(scope));
     let (all, security) = (plan(UpdateScope::All)?, plan(UpdateScope::Security)?);
     // Old lists still give a lower bound, so the counts are reported with the failure.
@@ -83,8 +86,18 @@ fn count_updates(root: &Root, force_refresh: bool) -> Result<Updates, Failure> {
         lacks_security_source: OsRelease::read(root).is_some_and(|release| release.lacks_security_suite(&suites)),
         has_unknown_old_libraries: services_to_restart.is_none() && machine::uses_replaced_library(root),
     };
+    let summary = summarize_updates(&all.simulation, &security.simulation);
+    let with_docker = |scope| survey.plan_upgrade(root, &InstallUpdates::new(scope, true)).map(|plan| plan.simulation);
+    let [docker_all, docker_security] = if survey.offers_docker() {
+        [with_docker(UpdateScope::All)?, with_docker(UpdateScope::Security)?]
+    } else {
+        Default::default()
+    };
+    let offer =
+        describe_offer(&summary.packages, [&all.simulation, &security.simulation, &docker_all, &docker_security])?;
     let detail = UpdateDetail {
         gaps: Some(gaps),
+        offer: Some(offer),
         lists_from,
         kept_back: all.kept_back,
         services_to_restart,
@@ -96,8 +109,28 @@ fn count_updates(root: &Root, force_refresh: bool) -> Result<Updates, Failure> {
         restart_required: machine::is_reboot_required(root),
         detail: Some(Box::new(detail)),
         message: Message::from_str_lossy(&notes.join(". ")).filter(|_| !notes.is_empty()),
-        ..summarize_updates(&all.simulation, &security.simulation)
+        ..summary
     })
+}
+
+/// Adds to the counted packages what else these plans install: all and security updates, without and with `heldToo`.
+fn describe_offer(counted: &[Package], plans: [&AptSimulation; 4]) -> Result<UpdateOffer, Failure> {
+    let [all, security, _, docker_security] = plans;
+    let installs: BTreeMap<_, _> = plans.iter().rev().flat_map(|plan| &plan.installs).collect();
+    let uncounted = installs.into_iter().filter_map(|(name, new)| {
+        let is_in = |plan: &AptSimulation| plan.installs.contains_key(name);
+        let package = UncountedPackage {
+            name: to_plain_ascii(name)?,
+            candidate: to_plain_ascii(&new.to)?,
+            security: is_in(security) || is_in(docker_security),
+            is_new: new.from.is_none(),
+            needs_held_too: !is_in(all) && !is_in(security),
+        };
+        (package.is_new || !is_in(all)).then_some(package)
+    });
+    let uncounted = uncounted.collect();
+    let versions = Vec::from_iter(counted.iter().map(|package| (&package.name, &package.candidate, package.security)));
+    Ok(UpdateOffer { digest: Digest::of(json::to_string(&(versions, &uncounted))?.as_bytes()), uncounted })
 }
 
 /// Names the security updates that the security count leaves out, which would otherwise go unnoticed.

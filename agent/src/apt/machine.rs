@@ -1,6 +1,6 @@
 //! apt's state as read from files: locks, the age of the lists, disk space, and whether a reboot is needed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{BufRead as _, BufReader};
 use std::os::unix::fs::MetadataExt as _;
@@ -131,17 +131,33 @@ pub fn is_reboot_required(root: &Root) -> bool {
         || newer_installed_kernel(root).is_some()
 }
 
-/// Returns whether a process has mapped a library that has since been replaced.
-#[must_use]
-pub fn uses_replaced_library(root: &Root) -> bool {
+/// Returns the ids of the processes that have mapped a library that has since been replaced.
+fn processes_with_replaced_library(root: &Root) -> impl Iterator<Item = String> {
     let is_replaced = |line: &str| {
         let path = line.strip_suffix(" (deleted)").and_then(|line| line.rsplit(' ').next()).unwrap_or_default();
         (path.starts_with("/usr/") || path.starts_with("/lib")) && path.contains(".so")
     };
-    file_names(&root.join("proc")).filter(|name| name.parse::<u32>().is_ok()).any(|pid| {
+    file_names(&root.join("proc")).filter(|name| name.parse::<u32>().is_ok()).filter(move |pid| {
         let maps = File::open(root.join(&format!("proc/{pid}/maps")));
         maps.is_ok_and(|maps| BufReader::new(maps).lines().map_while(Result::ok).any(|line| is_replaced(&line)))
     })
+}
+
+/// Returns whether a process has mapped a library that has since been replaced.
+#[must_use]
+pub fn uses_replaced_library(root: &Root) -> bool {
+    processes_with_replaced_library(root).next().is_some()
+}
+
+/// Returns the machine's own services that have such a process, and not those of its containers or users.
+#[must_use]
+pub fn units_using_replaced_libraries(root: &Root) -> BTreeSet<String> {
+    let unit = |pid| {
+        let cgroups = read_text(&root.join(&format!("proc/{pid}/cgroup")), 16 * 1024).ok()?;
+        let path = cgroups.lines().find_map(|line| line.splitn(3, ':').nth(2)?.strip_prefix("/system.slice/"))?;
+        path.split('/').find(|name| !name.ends_with(".slice")).map(str::to_owned)
+    };
+    processes_with_replaced_library(root).filter_map(unit).filter(|name| name.ends_with(".service")).collect()
 }
 
 /// Bytes in `/boot` that belong to one kernel.

@@ -8,6 +8,7 @@
 //! | [`sources`] | whether the sources are those of the machine's release |
 //! | [`debconf`] | the questions that took their default |
 //! | [`plan`] | the one resolver behind both the count and the installation |
+//! | [`services`] | which services are restarted after an installation |
 //! | [`stall`] | what an installation is stuck in |
 //! | [`check`] | the summary that heartbeats carry |
 
@@ -16,6 +17,7 @@ pub mod debconf;
 pub mod machine;
 pub mod output;
 pub mod plan;
+pub mod services;
 pub mod sources;
 pub mod stall;
 #[cfg(test)]

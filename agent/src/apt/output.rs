@@ -3,6 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use lucia_proto::base::bounded::Text;
+use lucia_proto::base::json;
+use lucia_proto::base::limits::ORDER_BODY_MAX;
+use lucia_proto::base::version_list::PackageVersions;
 use lucia_proto::node::updates::{PackageChange, UpdatesResult};
 
 use super::version::compare;
@@ -83,11 +86,18 @@ pub fn diff_packages(before: &InstalledPackages, after: &InstalledPackages) -> U
         (now.is_configured && from != Some(&now.version)).then_some(change)
     });
     let (upgraded, added): (Vec<_>, Vec<_>) = changed.partition(|change| change.from.is_some());
-    UpdatesResult {
+    let mut versions = PackageVersions::default();
+    let has_all = upgraded
+        .iter()
+        .chain(&added)
+        .all(|change| versions.insert(change.name.as_str(), change.to.as_str(), change.from.is_none()).is_ok());
+    let fits = json::to_string(&versions).is_ok_and(|text| text.len() <= ORDER_BODY_MAX);
+    let result = UpdatesResult {
         upgraded: upgraded.into_iter().collect(),
         added: added.into_iter().collect(),
         ..UpdatesResult::default()
-    }
+    };
+    UpdatesResult { versions: (has_all && fits && result.installed_versions().is_none()).then_some(versions), ..result }
 }
 
 /// A version that apt would install.
@@ -187,6 +197,28 @@ pub fn parse_phased_packages(policy_output: &str) -> BTreeSet<String> {
         }
     }
     phased
+}
+
+/// Returns the names and versions in `apt-cache policy` that the machine's own settings allow: none that a pin forbids, and
+/// none above the candidate.
+#[must_use]
+pub fn parse_installable_versions(policy_output: &str) -> BTreeSet<(&str, &str)> {
+    let (mut name, mut candidate, mut versions) = ("", "", BTreeSet::new());
+    for line in policy_output.lines() {
+        match *line.split_whitespace().collect::<Vec<_>>() {
+            [heading] if !line.starts_with(' ') => name = heading.trim_end_matches(':'),
+            ["Candidate:", found] => candidate = found,
+            // The lines of a version's sources are indented further.
+            [version, priority, ..] if line.starts_with("     ") && !line.starts_with("      ") => {
+                let is_allowed = priority.parse::<i32>().is_ok_and(|priority| priority > 0);
+                if is_allowed && candidate != "(none)" && compare(version, candidate).is_le() {
+                    versions.insert((name, version));
+                }
+            }
+            _ => {}
+        }
+    }
+    versions
 }
 
 /// Returns up to three names, and says so if there are more.

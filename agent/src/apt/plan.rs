@@ -9,9 +9,11 @@ use std::io::{ErrorKind, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_proto::base::bounded::Counted;
+use lucia_proto::base::version_list::{PackageVersions, VersionList};
 use lucia_proto::node::updates::{KeptBack, KeptBackReason, PackageText};
 use lucia_proto::orders::{InstallUpdates, UpdateScope};
 
@@ -102,20 +104,20 @@ pub fn installed_packages() -> Result<InstalledPackages, Failure> {
 }
 
 /// Lists the services that use old libraries, if needrestart is installed. Restarts nothing.
-#[must_use]
-pub fn services_to_restart() -> Option<Counted<PackageText, 16>> {
+pub(super) fn list_needrestart_services() -> Option<BTreeSet<String>> {
     let output = run_with_timeout("/usr/sbin/needrestart", ["-b", "-l", "-r", "l"]).ok()?;
     let is_our_job = |unit: &&str| unit.starts_with("lucia-install-updates-");
-    Some(
-        values_with_prefix(&output, "NEEDRESTART-SVC: ")
-            .filter(|unit| !is_our_job(unit))
-            .filter_map(to_plain_ascii)
-            .collect(),
-    )
+    Some(values_with_prefix(&output, "NEEDRESTART-SVC: ").filter(|unit| !is_our_job(unit)).map(str::to_owned).collect())
+}
+
+/// Returns those services as a report has them.
+#[must_use]
+pub fn services_to_restart() -> Option<Counted<PackageText, 16>> {
+    Some(list_needrestart_services()?.iter().filter_map(|unit| to_plain_ascii(unit)).collect())
 }
 
 /// Writes a file in `/run`, which need not survive a crash.
-pub(super) fn write_runtime_file(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
+pub fn write_runtime_file(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
     let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(path);
     file.and_then(|mut file| file.write_all(bytes)).or_failed(format!("cannot write {}", path.display()))
 }
@@ -206,28 +208,103 @@ impl AptSurvey {
         }
     }
 
-    /// Plans what this order would install.
+    /// Returns whether an order with `heldToo` could install more than one without.
+    #[must_use]
+    pub fn offers_docker(&self) -> bool {
+        let order = InstallUpdates::new(UpdateScope::All, false);
+        self.available.upgrades().any(|(name, _)| self.exclusion_reason(name, &order) == Some(KeptBackReason::Engine))
+    }
+
+    /// Plans what this order would install. Fails if apt would install anything that it does not cover.
     pub fn plan_upgrade(&self, root: &Root, order: &InstallUpdates) -> Result<UpgradePlan, Failure> {
         let in_scope = self.available.upgrades().filter(|(_, candidate)| match order.scope {
             UpdateScope::All => true,
             UpdateScope::Security => candidate.is_security,
         });
-        let wanted: BTreeSet<_> = in_scope.map(|(name, _)| name).collect();
+        let wanted: BTreeSet<_> = in_scope.map(|(name, _)| name).filter(|name| order.chooses(name, false)).collect();
         let is_allowed = |name: &String| wanted.contains(name) && self.exclusion_reason(name, order).is_none();
-        // Everything else is pinned, so that nothing slips in if another program refreshes the lists meanwhile.
-        let pins = PinFile::write(root, order.scope, self.installed.keys().filter(|name| !is_allowed(name)))?;
-        let simulation =
-            if wanted.is_empty() { AptSimulation::default() } else { simulate_upgrade(Some(&pins.apt_option()))? };
-        let left =
-            wanted.into_iter().chain(&self.available.kept_back).filter(|name| !simulation.installs.contains_key(*name));
-        let explain = |name: &String| {
-            Some(KeptBack {
-                name: to_plain_ascii(name)?,
-                why: self.exclusion_reason(name, order).unwrap_or(KeptBackReason::Dependencies),
-            })
+        let simulate = |pins: String| {
+            let pins = PinFile::write(root, &pins)?;
+            let simulation =
+                if wanted.is_empty() { AptSimulation::default() } else { simulate_upgrade(Some(&pins.apt_option()))? };
+            Ok::<_, Failure>((simulation, pins))
         };
-        let kept_back = left.collect::<BTreeSet<_>>().into_iter().filter_map(explain).collect();
-        Ok(UpgradePlan { simulation, kept_back, pins })
+        // Everything else is pinned, so that nothing slips in if another program refreshes the lists meanwhile.
+        let open_pins = pin_installed(self.installed.keys().filter(|name| !is_allowed(name)))
+            + &order.exclude.iter().map(|glob| pin_out(glob.as_str())).collect::<String>();
+        let (mut simulation, mut pins) = simulate(open_pins)?;
+        let mut unsigned = BTreeSet::new();
+        if let Some(versions) = &order.versions {
+            let (signed, signed_pins) = simulate(self.pin_signed_versions(order, versions, is_allowed)?)?;
+            unsigned.extend(simulation.upgrades().map(|(name, _)| name.clone()));
+            unsigned.retain(|name| !signed.installs.contains_key(name));
+            (simulation, pins) = (signed, signed_pins);
+        }
+        let is_uncovered =
+            |(name, new): &(&String, &PackageCandidate)| !order.covers(name, &new.to, new.from.is_none());
+        if let Some((name, new)) = simulation.installs.iter().find(is_uncovered) {
+            return Err(Failure::new(format!("apt would install {name} {}, which the order does not cover", new.to)));
+        }
+        let left =
+            wanted.iter().copied().chain(self.available.kept_back.iter().filter(|name| order.chooses(name, false)));
+        let left: BTreeSet<_> = left.filter(|name| !simulation.installs.contains_key(*name)).collect();
+        let reason = |name: &String| {
+            let other = if unsigned.contains(name) { KeptBackReason::Unsigned } else { KeptBackReason::Dependencies };
+            self.exclusion_reason(name, order).unwrap_or(other)
+        };
+        let is_missed = |name: &&String| match reason(name) {
+            KeptBackReason::Unsigned => {
+                order.versions.iter().any(|list| list.upgrades.versions_of(name).next().is_some())
+            }
+            KeptBackReason::Dependencies => !order.only.is_empty(),
+            KeptBackReason::Held | KeptBackReason::Engine => false,
+        };
+        let missed = match order.versions.as_ref().filter(|_| order.exact) {
+            Some(versions) => self.packages_behind(order, &versions.upgrades, &simulation),
+            None => left.iter().copied().filter(is_missed).cloned().collect(),
+        };
+        let explain = |name: &String| Some(KeptBack { name: to_plain_ascii(name)?, why: reason(name) });
+        Ok(UpgradePlan { kept_back: left.into_iter().filter_map(explain).collect(), simulation, missed, pins })
+    }
+
+    /// Returns pins that leave apt only the installed versions, and of each listed package the highest that it has.
+    fn pin_signed_versions(
+        &self,
+        order: &InstallUpdates,
+        versions: &PackageVersions,
+        is_allowed: impl Fn(&String) -> bool,
+    ) -> Result<String, Failure> {
+        let upgrades =
+            self.installed.keys().filter(|name| is_allowed(name)).map(|name| (name.as_str(), &versions.upgrades));
+        let additions =
+            versions.additions.names().filter(|name| !self.installed.contains_key(*name) && order.chooses(name, true));
+        let listed: Vec<_> = upgrades.chain(additions.map(|name| (name, &versions.additions))).collect();
+        let policy =
+            run_with_timeout(APT_CACHE, ["policy", "--"].into_iter().chain(listed.iter().map(|(name, _)| *name)))?;
+        let installable = output::parse_installable_versions(&policy);
+        let pin = |(name, list): (&str, &VersionList)| {
+            let is_newer = |version| self.installed.get(name).is_none_or(|it| compare(&it.version, version).is_lt());
+            let usable =
+                list.versions_of(name).filter(|version| installable.contains(&(name, version)) && is_newer(version));
+            let version = usable.max_by(|one, other| compare(one, other))?;
+            Some(format!("Package: {name}\nPin: version {version}\nPin-Priority: 32767\n\n"))
+        };
+        Ok(listed.into_iter().filter_map(pin).collect::<String>()
+            + &pin_installed(self.installed.keys())
+            + &pin_out("*"))
+    }
+
+    /// Returns the installed packages that would stay below their listed version, although nothing on the machine holds them.
+    fn packages_behind(&self, order: &InstallUpdates, listed: &VersionList, simulation: &AptSimulation) -> Vec<String> {
+        let is_behind = |name: &String, installed: &str| {
+            let version = simulation.installs.get(name).map_or(installed, |new| &new.to);
+            !listed.contains(name, version)
+                && listed.versions_of(name).any(|wanted| compare(version, wanted).is_lt())
+                && order.chooses(name, false)
+                && self.exclusion_reason(name, order).is_none()
+                && !self.phased.contains(name)
+        };
+        self.installed.iter().filter(|(name, it)| is_behind(name, &it.version)).map(|(name, _)| name.clone()).collect()
     }
 }
 
@@ -238,6 +315,8 @@ pub struct UpgradePlan {
     pub simulation: AptSimulation,
     /// The packages it keeps back, and why.
     pub kept_back: Counted<KeptBack, 16>,
+    /// The packages that the order asks for by name, and that it cannot upgrade.
+    pub missed: Vec<String>,
     pins: PinFile,
 }
 
@@ -340,7 +419,7 @@ impl InstallPlan {
         }
         let docker =
             installed.keys().filter(|name| name.split(':').next().is_some_and(|it| DOCKER_PACKAGES.contains(&it)));
-        Ok(Self { packages, simulation, pins: PinFile::write(root, UpdateScope::All, docker)? })
+        Ok(Self { packages, simulation, pins: PinFile::write(root, &pin_installed(docker))? })
     }
 
     /// Returns the command that was simulated.
@@ -358,25 +437,32 @@ impl InstallPlan {
     }
 }
 
+/// Returns pins that keep these packages at their installed version, unless an earlier pin names another.
+fn pin_installed<'a>(packages: impl Iterator<Item = &'a String>) -> String {
+    packages.map(|name| format!("Package: {name}\nPin: release a=now\nPin-Priority: 32766\n\n")).collect()
+}
+
+/// Returns a pin that forbids every version of the matching packages that no earlier pin names.
+fn pin_out(pattern: &str) -> String {
+    // A bare `*` would only set a default, which the machine's own pins override.
+    let architecture = if pattern.contains(':') { "" } else { ":any" };
+    format!("Package: {pattern}{architecture}\nPin: version *\nPin-Priority: -1\n\n")
+}
+
 /// Our pins, followed by the machine's `/etc/apt/preferences`. apt still reads `preferences.d`; the first match wins.
 #[derive(Debug)]
 struct PinFile(PathBuf);
 
 impl PinFile {
-    fn write<'a>(
-        root: &Root,
-        scope: UpdateScope,
-        pinned_packages: impl Iterator<Item = &'a String>,
-    ) -> Result<Self, Failure> {
-        let pins: String = pinned_packages
-            .map(|name| format!("Package: {name}\nPin: release a=now\nPin-Priority: 32767\n\n"))
-            .collect();
+    fn write(root: &Root, pins: &str) -> Result<Self, Failure> {
+        static COUNT: AtomicU32 = AtomicU32::new(0);
         let own = match std::fs::read(apt_setting("Dir::Etc::Preferences/f")?) {
             Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
             read => read.or_failed("cannot read apt's preferences")?,
         };
-        let file = Self(root.runtime().join(format!("pins-{scope}-{}", std::process::id())));
-        write_runtime_file(&file.0, &[pins.into_bytes(), own].concat()).map(|()| file)
+        let number = COUNT.fetch_add(1, Ordering::Relaxed);
+        let file = Self(root.runtime().join(format!("pins-{}-{number}", std::process::id())));
+        write_runtime_file(&file.0, &[pins.as_bytes(), &own].concat()).map(|()| file)
     }
 
     fn apt_option(&self) -> String {

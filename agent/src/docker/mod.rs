@@ -1,6 +1,7 @@
 //! A read-only client for the Docker engine's socket. It sends only GET requests, and the only text from the controller
 //! that reaches a path is a validated container name.
 
+pub mod health;
 pub mod project;
 
 use hyper::body::{Bytes, Incoming};

@@ -18,6 +18,7 @@ use crate::host::write_error::{disk_state_unknown, tolerate_write_error};
 use crate::host::{boot, error_chain};
 use crate::orders::inbox::OrderInbox;
 use crate::orders::job::files::{JobFile, JobFiles};
+use crate::orders::job::progress::RunStep;
 use crate::orders::job::{Clearance, JobPhase, JobStep, end_by_verdict, next_step, whole_output};
 use crate::orders::job_for_order;
 use crate::orders::record::{OrderRecord, verified_body};
@@ -42,6 +43,7 @@ const IDLE: Duration = Duration::from_secs(60);
 const STARTS_MAX: u8 = 5;
 /// How many lines of a rolled-back agent's log its job reports.
 const LOG_LINES: usize = 20;
+const DAMAGED_ORDER: &str = "its order is damaged in orders.json";
 pub(super) const JOBS_HINT: &str = "check `systemctl status` and the disk space for /var/lib/lucia; the agent retries";
 
 pub(super) struct JobsLoop<'a, R> {
@@ -69,6 +71,15 @@ struct OpenJob {
     file: JobFile,
     /// The trial of the agent that it installed.
     trial: Option<Trial>,
+}
+
+impl OpenJob {
+    /// Returns whether it reboots the machine next, which would cut another job off.
+    fn is_about_to_reboot(&self) -> bool {
+        let is_restart = self.job.is_some_and(|job| job.kind == OrderKind::Restart);
+        let step = self.file.progress.as_ref().map(|progress| progress.step);
+        step == Some(RunStep::Reboot) || (is_restart && step < Some(RunStep::Verify))
+    }
 }
 
 impl<'a, R: Runner + JobRunner> JobsLoop<'a, R> {
@@ -147,7 +158,8 @@ impl<'a, R: Runner + JobRunner> JobsLoop<'a, R> {
     async fn tick(&mut self) -> Result<(), Failure> {
         let open = self.observe_open_jobs().await?;
         let mut unfinished = open.len();
-        let is_running = |one: &&OpenJob| matches!(one.phase, JobPhase::Running | JobPhase::OnTrial);
+        let is_running =
+            |one: &&OpenJob| matches!(one.phase, JobPhase::Running | JobPhase::OnTrial | JobPhase::Resumable);
         let running = open.iter().filter(is_running).map(|one| one.order).collect();
         self.shared.outbox.send_modify(|outbox| outbox.running = running);
         let is_active = |one: &&OpenJob| is_running(one) || one.phase == JobPhase::Starting;
@@ -157,6 +169,7 @@ impl<'a, R: Runner + JobRunner> JobsLoop<'a, R> {
             .installing
             .send_replace(active.iter().any(|job| job.limits.sandbox == Sandbox::PackageManager));
         self.shared.installing_runtime.send_replace(active.iter().any(|job| job.kind == OrderKind::InstallRuntime));
+        let mut is_rebooting = open.iter().filter(is_active).any(OpenJob::is_about_to_reboot);
         let mut subjects = BTreeSet::new();
         for OpenJob { order, job, subject, unit, phase, mut file, trial } in open {
             let is_first_of_subject = subject.is_none_or(|subject| subjects.insert(subject));
@@ -169,15 +182,18 @@ impl<'a, R: Runner + JobRunner> JobsLoop<'a, R> {
             let may_stop = phase == JobPhase::Running && !file.is_committed;
             let stopped = stopped || (may_stop && job.is_some_and(|job| self.is_withdrawn_before_commit(job)));
             let clearance = || match (file.is_committed, is_first_of_subject) {
+                // Its change is made, so it must finish even while the controller is down.
+                _ if phase == JobPhase::Resumable => self.resume_clearance(job),
                 // It must end on one revision even while the controller is down.
                 (true, _) => Clearance::Granted,
-                (false, true) => self.start_clearance(job, &active),
+                (false, true) => self.start_clearance(job, &active, is_rebooting),
                 (false, false) => Clearance::Later,
             };
             match (next_step(phase, stopped, clearance), job) {
                 (JobStep::Wait, _) | (JobStep::Start, None) => continue,
                 (JobStep::Start, Some(job)) => {
                     active.push(job);
+                    is_rebooting |= job.kind == OrderKind::Restart;
                     *self.start_attempts.entry(order).or_default() += 1;
                     self.runner.start_job(&job).await?;
                     self.short_script = (job.kind == OrderKind::Exec).then(|| (order, Instant::now() + SHORT_SCRIPT));
@@ -187,7 +203,8 @@ impl<'a, R: Runner + JobRunner> JobsLoop<'a, R> {
                     (self.pause, self.short_script) = (self.pause.min(STOPPING_POLL), None);
                     continue;
                 }
-                (JobStep::End(end, reason), _) => {
+                (JobStep::End(end, mut reason), _) => {
+                    reason.extend(file.progress.take().map(|progress| format!(". {}", progress.describe_step())));
                     file.summary = Some(JobSummary {
                         exit_code: (end == JobEnd::Done).then_some(0),
                         reason: Message::from_str_lossy(&reason),
@@ -271,14 +288,21 @@ impl<'a, R: Runner + JobRunner> JobsLoop<'a, R> {
             .collect())
     }
 
-    fn start_clearance(&self, job: Option<Job>, active: &[Job]) -> Clearance {
-        let Some(job) = job else { return Clearance::Withdrawn("its order is damaged in orders.json".to_owned()) };
+    fn resume_clearance(&self, job: Option<Job>) -> Clearance {
+        match job {
+            None => Clearance::Withdrawn(DAMAGED_ORDER.to_owned()),
+            Some(job) if self.start_attempts.get(&job.order) >= Some(&STARTS_MAX) => Clearance::Unstartable,
+            Some(_) => Clearance::Granted,
+        }
+    }
+
+    fn start_clearance(&self, job: Option<Job>, active: &[Job], is_rebooting: bool) -> Clearance {
+        let Some(job) = job else { return Clearance::Withdrawn(DAMAGED_ORDER.to_owned()) };
         let Some(certificate) = self.shared.certificate.borrow().clone() else { return Clearance::Later };
         let is_full = active.iter().filter(|other| other.kind == job.kind).count() >= job.limits.at_once;
         let can_replace_agent = |job: &Job| job.limits.sandbox.can_replace_agent();
         let awaits_update = can_replace_agent(&job)
             && (active.iter().any(can_replace_agent) || crate::release::has_watcher_link(self.root));
-        let is_rebooting = active.iter().any(|other| other.kind == OrderKind::Restart);
         // A reboot would cut the job off, and the other instance of a frozen identity may have the same queue.
         if is_full || awaits_update || is_rebooting || self.shared.status().frozen {
             Clearance::Later

@@ -9,12 +9,13 @@ use std::time::Duration;
 use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_proto::base::limits::{SCRIPT_MEMORY_DEFAULT_MIB, SCRIPTS_AT_ONCE};
 use lucia_proto::node::results::{JobEnd, JobSummary};
-use lucia_proto::orders::{Exec, Interpreter, OrderFile, OrderKind, OrderScript};
+use lucia_proto::orders::{Exec, OrderFile, OrderKind, OrderScript};
 use tokio::time::Instant;
 
 use super::job::download::download;
 use super::job::process::{JobProcess, RunAsJob};
 use super::job::signers::require_still_ordered;
+use super::job::step_script::{check_time_limit, find_interpreter};
 use crate::host::command::clean_command;
 use crate::host::state::StateDir;
 use crate::keys::passwd::{self, LocalAccount};
@@ -44,18 +45,7 @@ impl RunAsJob for Exec {
         if uid == 0 && self.account.is_some() {
             return Err(Failure::new(format!("{user} has uid 0; to run as root, omit the account")));
         }
-        let (interpreter, options): (_, &[&str]) = match self.interpreter {
-            Interpreter::Sh => ("/bin/sh", &[]),
-            Interpreter::Bash => ("/bin/bash", &[]),
-            // Unbuffered, or a stopped script would lose its output.
-            Interpreter::Python3 => ("/usr/bin/python3", &["-u"]),
-        };
-        if !Path::new(interpreter).exists() {
-            return Err(Failure::new(format!(
-                "{interpreter} is missing; run `apt install {}` on the node",
-                self.interpreter
-            )));
-        }
+        let (interpreter, options) = find_interpreter(self.interpreter)?;
         let text = match &self.script {
             OrderScript::Inline(script) => script.as_str().as_bytes().to_vec(),
             OrderScript::File(file) => match Box::pin(download_script(process, *file)).await? {
@@ -108,24 +98,4 @@ async fn download_script(process: &mut JobProcess, file: OrderFile) -> Result<Re
     process.record_commitment()?;
     process.job.limits.time = process.job.limits.time.saturating_sub(DOWNLOAD_TIME);
     Ok(Ok(bytes))
-}
-
-fn check_time_limit(wanted: u32, allowed: u32) -> Result<(), Failure> {
-    if wanted <= allowed {
-        return Ok(());
-    }
-    Err(Failure::new(format!(
-        "this node lets a script run for at most {allowed} s. To allow more, run `lucia-node-agent policy max-timeout \
-         {wanted}` on it"
-    )))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn time_limit_above_the_policy_is_refused() {
-        assert_eq!([1800, 1801].map(|wanted| check_time_limit(wanted, 1800).is_ok()), [true, false]);
-    }
 }

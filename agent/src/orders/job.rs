@@ -7,8 +7,12 @@
 mod cgroup;
 pub(super) mod download;
 pub mod files;
+pub mod health;
 pub mod process;
+pub mod progress;
 pub mod signers;
+pub(super) mod step_script;
+pub(super) mod steps;
 pub mod whole_output;
 
 use std::time::Duration;
@@ -58,8 +62,10 @@ pub enum JobPhase {
     Vanished,
     /// It started in an earlier boot.
     Interrupted,
-    /// It requested a reboot, and the machine has rebooted.
+    /// An agent up to 0.4.0 requested a reboot for it, and the machine has rebooted.
     Rebooted,
+    /// Its process is gone, and another goes on with its checks.
+    Resumable,
     /// Its process has ended, and the agent that it installed is on trial.
     OnTrial,
     /// An end is recorded.
@@ -74,6 +80,13 @@ impl JobPhase {
         let Some(file) = file else { return if live_invocation_id.is_some() { Self::Starting } else { Self::Queued } };
         match &file.start {
             _ if file.summary.is_some() => Self::Ended,
+            Some(start) if file.can_resume(boot) && live_invocation_id != Some(&start.invocation_id) => {
+                if live_invocation_id.is_some() {
+                    Self::Starting
+                } else {
+                    Self::Resumable
+                }
+            }
             Some(JobStart { boot_id, reboots: true, .. }) if boot_id != boot => Self::Rebooted,
             Some(JobStart { boot_id, .. }) if boot_id != boot => Self::Interrupted,
             // A unit that was listed while it waited for PID 1 had no InvocationID yet.
@@ -130,8 +143,8 @@ pub enum JobStep {
     Report,
 }
 
-/// The job state table. `stopped_by_owner` says whether an owner stopped the job; `clearance` is evaluated only for a queued
-/// job.
+/// The job state table. `stopped_by_owner` says whether an owner stopped the job; `clearance` is evaluated only for a job
+/// that could start.
 pub fn next_step(phase: JobPhase, stopped_by_owner: bool, clearance: impl FnOnce() -> Clearance) -> JobStep {
     let end = |end, reason: &str| JobStep::End(end, reason.to_owned());
     match (phase, stopped_by_owner) {
@@ -142,6 +155,14 @@ pub fn next_step(phase: JobPhase, stopped_by_owner: bool, clearance: impl FnOnce
             Clearance::Withdrawn(reason) => JobStep::End(JobEnd::Expired, reason),
             Clearance::Unstartable => {
                 end(JobEnd::Refused, "its unit failed to start; see `journalctl -u 'lucia-*'` on the node")
+            }
+        },
+        (JobPhase::Resumable, _) => match clearance() {
+            Clearance::Granted => JobStep::Start,
+            Clearance::Later => JobStep::Wait,
+            Clearance::Withdrawn(reason) => JobStep::End(JobEnd::Lost, reason),
+            Clearance::Unstartable => {
+                end(JobEnd::Lost, "its unit failed to start again; see `journalctl -u 'lucia-*'` on the node")
             }
         },
         (JobPhase::Starting | JobPhase::Running, true) => JobStep::Stop,
@@ -162,6 +183,7 @@ mod tests {
     use lucia_proto::node::results::JobSummary;
 
     use super::Clearance::{Granted, Later, Unstartable, Withdrawn};
+    use super::progress::{RunProgress, RunStep};
     use super::*;
 
     #[test]
@@ -174,6 +196,10 @@ mod tests {
         };
         let summary = Some(JobSummary::new(JobEnd::Done, UnixTime::EPOCH));
         let ended = Some(JobFile { summary, ..started(1, false).unwrap() });
+        let at_step = |number, step, resumes| {
+            let progress = Some(Box::new(RunProgress { step, resumes, ..RunProgress::default() }));
+            Some(JobFile { progress, ..started(number, false).unwrap() })
+        };
         // File, unit, stopped, clearance. This is boot 2.
         for (file, unit, stopped, clearance, expected) in [
             (None, None, false, Granted, "Start"),
@@ -192,6 +218,16 @@ mod tests {
             (started(1, true), None, false, Granted, "End(Done"),
             (started(2, true), None, false, Granted, "End(Lost"),
             (Some(JobFile::default()), None, false, Granted, "End(Lost"),
+            (at_step(1, RunStep::Before, 0), None, false, Granted, "End(Lost"),
+            (at_step(1, RunStep::Change, 0), None, false, Granted, "End(Lost"),
+            (at_step(2, RunStep::Reboot, 0), None, false, Granted, "End(Lost"),
+            (at_step(1, RunStep::Reboot, 0), None, false, Granted, "Start"),
+            (at_step(1, RunStep::Reboot, 0), Some("next"), false, Granted, "Wait"),
+            (at_step(1, RunStep::Reboot, 0), None, false, Unstartable, "End(Lost"),
+            (at_step(2, RunStep::Verify, 1), Some("ours"), false, Granted, "Wait"),
+            (at_step(2, RunStep::Verify, 1), None, false, Granted, "Start"),
+            (at_step(1, RunStep::Verify, 3), None, false, Granted, "End(Lost"),
+            (at_step(1, RunStep::After, 1), None, false, Granted, "End(Lost"),
             (ended, None, true, Granted, "Report"),
         ] {
             let step = next_step(JobPhase::from_observed(file.as_ref(), unit, &boot(2)), stopped, || clearance);

@@ -1,68 +1,51 @@
-//! `restart`: the job records that it is rebooting, and the daemon records the end after the next boot.
+//! `restart`: one process of the job reboots the machine, and another checks its health after the next boot.
 
-use std::fs::File;
 use std::time::Duration;
 
-use lucia_daemon::failure::{Failure, OrFailed as _};
+use lucia_daemon::failure::Failure;
 use lucia_proto::node::results::{JobEnd, JobSummary};
 use lucia_proto::orders::Restart;
-use nix::errno::Errno;
-use nix::fcntl::{FcntlArg, fcntl};
-use nix::libc;
 
 use super::job::process::{JobProcess, RunAsJob};
-use crate::apt::machine::APT_LOCKS;
-use crate::systemd::JobRunner as _;
-use crate::systemd::dbus::Systemd;
+use super::job::step_script::require_runnable;
+use super::job::steps::{abandon, clear_for_reboot, conclude, reboot_or_conclude, record_baseline, run_before};
+use crate::host::error_chain;
 use crate::systemd::job::{JobLimits, Sandbox};
 
 /// Lets the daemon report that the job is running before the network goes down.
 const NOTICE: Duration = Duration::from_secs(1);
-/// How long a shutdown may take to reach this job.
-const SHUTDOWN: Duration = Duration::from_secs(120);
-const WAIT_OR_FORCE: &str = "restart once it has finished, or use --anyway";
+/// `--before`, the wait for other jobs, the health gate, `--check` and `--after`.
+const TIMED_STEPS: u64 = 5;
+/// For what has no limit in the order.
+const SPARE_SECONDS: u64 = 300;
 
 impl RunAsJob for Restart {
     fn unit_limits(&self) -> JobLimits {
-        JobLimits { sandbox: Sandbox::ReadOnly, time: Duration::from_secs(300), at_once: 1 }
+        let sandbox = if self.steps.has_scripts() { Sandbox::ScriptParent } else { Sandbox::ReadOnly };
+        let time = Duration::from_secs(TIMED_STEPS * u64::from(self.steps.seconds_per_step()) + SPARE_SECONDS);
+        JobLimits { sandbox, time, at_once: 1 }
     }
 
     async fn run_job(&self, process: &mut JobProcess) -> Result<Option<JobSummary>, Failure> {
-        // Held to the end, so that apt cannot start between the check and the shutdown.
-        let _locks = if self.anyway { Vec::new() } else { acquire_apt_locks()? };
+        if process.is_resumed() {
+            return Ok(conclude(process, &self.steps, true).await);
+        }
+        require_runnable(&process.root, &self.steps)?;
         if process.wait_for_stop_signal(NOTICE).await {
             return Ok(Some(process.build_summary(JobEnd::Stopped)));
         }
         if !self.anyway
-            && let Some(other) =
-                Systemd.list_job_units().await?.live.keys().find(|unit| **unit != process.job.unit_name())
+            && let Err(error) = clear_for_reboot(process).await
         {
-            return Err(Failure::new(format!("the job {other} is running; {WAIT_OR_FORCE}")));
+            return Err(Failure::new(format!(
+                "{}; restart once it has finished, or use --anyway",
+                error_chain(&*error)
+            )));
         }
-        if !self.anyway
-            && let Some(program) = Systemd::shutdown_inhibitor().await?
-        {
-            return Err(Failure::new(format!("{program} blocks shutdowns; {WAIT_OR_FORCE}")));
+        if let Err(error) = run_before(process, &self.steps).await {
+            return Ok(abandon(process, &self.steps, error).await);
         }
-        process.record_upcoming_reboot()?;
-        let requested = Systemd::reboot().await;
-        // The shutdown may close the connection before PID 1's answer arrives.
-        if process.wait_for_stop_signal(SHUTDOWN).await { Ok(None) } else { requested.map(|()| None) }
+        record_baseline(process, &self.steps).await;
+        Ok(reboot_or_conclude(process, &self.steps, self.anyway).await)
     }
-}
-
-fn acquire_apt_locks() -> Result<Vec<File>, Failure> {
-    let mut locks = Vec::new();
-    for file in APT_LOCKS.iter().filter_map(|path| File::open(path).ok()) {
-        let mut lock = libc::flock { l_type: libc::F_RDLCK.try_into()?, l_whence: 0, l_start: 0, l_len: 0, l_pid: 0 };
-        match fcntl(&file, FcntlArg::F_SETLK(&lock)) {
-            Err(Errno::EAGAIN | Errno::EACCES) => {
-                fcntl(&file, FcntlArg::F_GETLK(&mut lock))?;
-                return Err(Failure::new(format!("apt or dpkg is running (process {}); {WAIT_OR_FORCE}", lock.l_pid)));
-            }
-            locked => locked.or_failed("cannot check whether apt is running")?,
-        };
-        locks.push(file);
-    }
-    Ok(locks)
 }

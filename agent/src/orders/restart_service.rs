@@ -1,5 +1,6 @@
-//! `restart-service`: restarts a service that is meant to run on this machine.
+//! `restart-service`: restarts a service that is meant to run on this machine, and checks that nothing else breaks.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use lucia_daemon::failure::Failure;
@@ -10,6 +11,7 @@ use lucia_proto::orders::{RestartService, ServiceName};
 use tokio::time::{Instant, sleep};
 
 use super::job::process::{JobProcess, RunAsJob};
+use super::job::steps::{StepError, failed, read_baseline, require_no_regression, wait_for_health};
 use crate::host::command::isolated_command;
 use crate::owners::policy;
 use crate::systemd::dbus::{ServiceState, Systemd};
@@ -18,6 +20,8 @@ use crate::systemd::service_run::RunPhase;
 
 /// How long a service must stay up for its restart to succeed.
 const WATCH_FOR: Duration = Duration::from_secs(5);
+/// How long the units and containers that depend on it may take to come back.
+const OTHERS_LIMIT: Duration = Duration::from_secs(180);
 const WATCH_GAP: Duration = Duration::from_millis(250);
 
 impl RunAsJob for RestartService {
@@ -30,6 +34,8 @@ impl RunAsJob for RestartService {
         if let Some(why) = refusal_reason(&service) {
             return Err(Failure::new(format!("{} {why}", self.service)));
         }
+        let mut others = read_baseline(process, &BTreeSet::new(), &[]).await;
+        others.forget(&service.id);
         let mut command = isolated_command("/bin/systemctl");
         command.args(["restart", "--", self.service.as_str()]);
         let restarted = process.run_until_exit_or_stop(command).await?;
@@ -41,7 +47,17 @@ impl RunAsJob for RestartService {
             JobEnd::Done if !service.is_oneshot => watch_start(&service.id).await,
             _ => None,
         };
-        let Some(problem) = problem else { return Ok(Some(restarted)) };
+        let Some(problem) = problem else {
+            if !restarted.succeeded() {
+                return Ok(Some(restarted));
+            }
+            let found = wait_for_health(process, others, Duration::ZERO, OTHERS_LIMIT).await;
+            return Ok(Some(match found.and_then(|regressions| require_no_regression(process, &regressions)) {
+                Ok(()) => restarted,
+                Err(StepError::Failed(why)) => failed(process, &why, None),
+                Err(StepError::Interrupted) => process.build_summary(JobEnd::Stopped),
+            }));
+        };
         append_last_lines(process, &service.id).await;
         Ok(Some(JobSummary {
             exit_code: restarted.exit_code.max(Some(1)),

@@ -13,12 +13,13 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::time::Duration;
 
+use lucia_daemon::clock::now;
 use lucia_daemon::failure::Failure;
 use lucia_daemon::random::{self, NoRandomness};
 use lucia_proto::base::bounded::{Counted, Text};
 use lucia_proto::base::names::UnitName;
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::node::services::{LISTED_MAX, UnitList, UnitState};
+use lucia_proto::node::services::{LISTED_MAX, STABLE_AFTER, UnitList, UnitState};
 use lucia_proto::orders::{OrderKind, ServiceName};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -34,6 +35,7 @@ use super::job::{Job, Properties, Sandbox, base_unit_properties, to_micros_value
 use super::program::{ENVIRONMENT, Invocation, UnitJob};
 use super::service_run::{EXITED, ServiceRun, format_invocation_id};
 use super::unit_faults::UnitSample;
+use super::unit_health::{HealthReading, HealthState, is_permanent_service};
 use super::{JobRunner, JobUnits, Program, ProgramOutput, Runner, ServiceAction, UnitError};
 
 /// The system bus, regardless of the environment.
@@ -221,6 +223,50 @@ impl Systemd {
             Ok(UnitList { units: Counted { count, first: units.into_iter().collect() } })
         })
         .await
+    }
+
+    /// Returns the units that can fail, by name. One that is missing is stopped.
+    ///
+    /// # Errors
+    /// If PID 1 is unreachable.
+    pub async fn unit_health() -> Result<BTreeMap<String, HealthReading>, Failure> {
+        let patterns = vec!["*.service", "*.socket", "*.mount", "*.automount", "*.swap", "*.timer", "*.path"];
+        with_direct_connection("list units", async |pid1| {
+            let listed: Vec<ListedUnit> = pid1.call("ListUnitsByPatterns", &(Vec::<String>::new(), &patterns)).await?;
+            let mut units = BTreeMap::new();
+            for (name, _, _, active, sub, _, path, queued, ..) in listed {
+                let state = HealthState::of_unit(&active, &sub, queued != 0);
+                let mut reading = HealthReading { state, restarts: 0, is_young: false, is_permanent: false };
+                if name.ends_with(".service") && state != HealthState::Stopped && sub != "exited" {
+                    reading.restarts = pid1.get_property::<u32>(&path, SERVICE, "NRestarts").await?.into();
+                    let changed: u64 = pid1.get_property(&path, UNIT, "StateChangeTimestamp").await?;
+                    reading.is_young = now().since(UnixTime::from_secs(changed / 1_000_000)) < STABLE_AFTER;
+                    let triggers: Vec<String> = pid1.get_property(&path, UNIT, "TriggeredBy").await?;
+                    let file: String = pid1.get_property(&path, UNIT, "UnitFileState").await?;
+                    let service_type: String = pid1.get_property(&path, SERVICE, "Type").await?;
+                    reading.is_permanent = is_permanent_service(&file, &service_type, !triggers.is_empty());
+                }
+                units.insert(name, reading);
+            }
+            Ok(units)
+        })
+        .await
+    }
+
+    /// Returns `starting`, `running`, `degraded`, `stopping`, ...
+    ///
+    /// # Errors
+    /// If PID 1 is unreachable.
+    pub async fn system_state() -> Result<String, Failure> {
+        with_direct_connection("read its state", async |pid1| {
+            pid1.get_property(MANAGER_PATH, MANAGER, "SystemState").await
+        })
+        .await
+    }
+
+    /// Returns whether the machine is known to be shutting down.
+    pub async fn is_shutting_down() -> bool {
+        Self::system_state().await.is_ok_and(|state| state == "stopping")
     }
 
     /// Describes a program that blocks shutdowns with an inhibitor lock (org.freedesktop.login1(5)), which PID 1 itself

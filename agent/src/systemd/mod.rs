@@ -10,6 +10,7 @@
 //! | [`job`] | the unit of an order's job, and the sandboxes |
 //! | [`service_run`] | what a service is doing, and how its last run ended |
 //! | [`unit_faults`] | which units have failed or keep restarting |
+//! | [`unit_health`] | whether each unit works, before and after a change |
 //! | [`dbus`] | the one way to run them: PID 1 |
 
 pub mod dbus;
@@ -20,6 +21,7 @@ pub mod job;
 pub mod program;
 pub mod service_run;
 pub mod unit_faults;
+pub mod unit_health;
 
 use std::collections::BTreeMap;
 

@@ -2,8 +2,9 @@
 //!
 //! A file has one writer at a time: the job while its unit exists and no end is recorded, otherwise the daemon. A job
 //! that has a file never starts again, so the file is removed only after the job has left `orders.json`. The exception is
-//! the job of a state order, which starts again until it has an end.
+//! the job of a state order, which starts again until it has an end, and a run that [can resume](JobFile::can_resume).
 
+use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
 
 use lucia_daemon::failure::Failure;
@@ -20,11 +21,14 @@ use lucia_proto::orders::OrderId;
 use lucia_proto::stacks::log::EncryptedLog;
 use serde::{Deserialize, Serialize};
 
+use super::progress::{RunProgress, RunStep};
 use crate::host::root::Root;
 use crate::host::state::StateError;
 
 const FILE_MAX: usize = 128 * 1024;
 const MODE: u32 = 0o600;
+/// Lists what the last health gate found broken, one name on each line.
+const BROKEN: &str = "broken";
 /// The job files that have room on a full disk. Starts may take only half, so that running jobs can record their ends.
 const POOL_SIZE: usize = 8;
 
@@ -49,6 +53,28 @@ pub struct JobFile {
     /// Whether it has begun a change that it must finish, even if its order is no longer allowed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_committed: bool,
+    /// How far an installation or a reboot has come, until it ends.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub progress: Option<Box<RunProgress>>,
+}
+
+impl JobFile {
+    /// Returns whether another process may go on with the job in this boot, if its own is gone.
+    #[must_use]
+    pub fn can_resume(&self, boot: &BootId) -> bool {
+        let open = self.start.as_ref().zip(self.progress.as_ref()).filter(|_| self.summary.is_none());
+        open.is_some_and(|(start, progress)| progress.can_resume(start.boot_id != *boot))
+    }
+
+    /// Returns its JSON. A file that is too large could not be read, so the longest optional parts make room.
+    fn to_bytes(&self) -> Result<Vec<u8>, Failure> {
+        let mut text = json::to_string(self)?;
+        if text.len() > FILE_MAX {
+            let updates = self.updates.clone().map(|updates| Box::new(UpdatesResult { versions: None, ..*updates }));
+            text = json::to_string(&Self { updates, ..self.clone() })?;
+        }
+        Ok(text.into_bytes())
+    }
 }
 
 /// The start of a job.
@@ -63,7 +89,7 @@ pub struct JobStart {
     pub boot_id: BootId,
     /// When it started, by the machine's clock.
     pub at: UnixTime,
-    /// Whether the job has gone on to request a reboot.
+    /// Whether the job has requested a reboot, and ends with it. Only agents up to 0.4.0 set this.
     pub reboots: bool,
 }
 
@@ -165,13 +191,45 @@ impl JobFiles {
         }
     }
 
+    /// Records the start of a run, or that it goes on with its checks. Fails if it has a file and cannot resume.
+    pub fn record_start_or_resume(&self, order: OrderId, start: JobStart) -> Result<JobFile, Failure> {
+        let Some(mut file) = self.read(order)?.filter(|file| file.can_resume(&start.boot_id)) else {
+            return self.record_first_start(order, start);
+        };
+        if let Some((first, progress)) = file.start.as_mut().zip(file.progress.as_mut()) {
+            progress.has_rebooted |= first.boot_id != start.boot_id;
+            (progress.step, progress.resumes) = (RunStep::Verify, progress.resumes + 1);
+            *first = JobStart { at: first.at, ..start };
+        }
+        self.write(order, &file).map(|()| file)
+    }
+
+    /// Returns what the last health gate found broken, as far as that is known.
+    #[must_use]
+    pub fn read_broken(&self) -> BTreeSet<String> {
+        let read = |name| self.0.read(&name, FILE_MAX as u64, FileRules::private()).ok()?.into_bytes();
+        let bytes = FileName::new(BROKEN).ok().and_then(read).unwrap_or_default();
+        String::from_utf8_lossy(&bytes).lines().map(str::to_owned).collect()
+    }
+
+    /// Replaces that.
+    pub fn write_broken<'a>(&self, names: impl Iterator<Item = &'a String>) -> Result<(), Failure> {
+        let (file, text) = (FileName::new(BROKEN)?, Vec::from_iter(names.map(String::as_str)).join("\n"));
+        let written = if text.is_empty() {
+            self.0.remove_if_exists(&file).map(drop)
+        } else {
+            self.0.replace(&file, text.as_bytes(), MODE)
+        };
+        Ok(written.map_err(StateError::Write)?)
+    }
+
     /// Replaces a job's file.
     pub fn write(&self, order: OrderId, file: &JobFile) -> Result<(), Failure> {
         self.store(order, file, false)
     }
 
     fn store(&self, order: OrderId, file: &JobFile, is_new: bool) -> Result<(), Failure> {
-        let (name, bytes) = (job_file_name(order, "json")?, json::to_string(file)?.into_bytes());
+        let (name, bytes) = (job_file_name(order, "json")?, file.to_bytes()?);
         // A smaller spare is one that the daemon may be growing.
         let padded = || [bytes.as_slice(), &vec![b' '; FILE_MAX.saturating_sub(bytes.len())]].concat();
         if !is_new && self.0.rewrite_if_pooled(&name, &padded(), &pool()).map_err(StateError::Write)? {

@@ -21,11 +21,14 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::cgroup::JobCgroup;
 use super::files::{JobFile, JobFiles, JobStart};
+use super::progress::{RunProgress, RunStep};
 use super::whole_output::OutputRecorder;
 use crate::host::boot;
 use crate::host::command::{isolated_command, spawn_below_self};
 use crate::host::root::Root;
 use crate::host::write_error::tolerate_write_error;
+use crate::systemd::JobRunner as _;
+use crate::systemd::dbus::Systemd;
 use crate::systemd::job::{Job, JobLimits};
 
 /// How often new output is saved, for `exec-status` and in case this process is killed.
@@ -62,6 +65,9 @@ pub struct JobProcess {
     file: JobFile,
     output: OutputBuffer,
     stop: Signal,
+    has_ignored_stop: bool,
+    /// It reaches the file with the next step.
+    progress: RunProgress,
 }
 
 impl JobProcess {
@@ -76,9 +82,13 @@ impl JobProcess {
         let invocation_id = invocation_id.ok_or_else(|| Failure::new("systemd did not set INVOCATION_ID"))?;
         let (files, boot_id) = (JobFiles::open_or_create(root)?, boot::boot_id(root)?);
         let start = JobStart { unit: job.unit_name(), invocation_id, boot_id, at: SystemClock.now(), reboots: false };
-        let record = if job.kind.is_state() { JobFiles::record_restart } else { JobFiles::record_first_start };
+        let record = if job.kind.is_state() { JobFiles::record_restart } else { JobFiles::record_start_or_resume };
         let file = record(&files, job.order, start)?;
-        Ok(Self { root: root.clone(), job, cgroup, files, file, output: OutputBuffer::default(), stop })
+        let (mut output, progress) = (OutputBuffer::default(), file.progress.as_deref().cloned().unwrap_or_default());
+        if progress.resumes > 0 {
+            output.push(&file.output.unescaped_bytes());
+        }
+        Ok(Self { root: root.clone(), job, cgroup, files, file, output, stop, has_ignored_stop: false, progress })
     }
 
     /// Returns the summary of a job that ends now.
@@ -97,16 +107,40 @@ impl JobProcess {
     /// # Errors
     /// On a disk error. The daemon then reports the job as lost.
     pub fn record_end(self, summary: JobSummary) -> Result<(), Failure> {
-        self.files.write(self.job.order, &JobFile { summary: Some(summary), ..self.file })
+        self.files.write(self.job.order, &JobFile { summary: Some(summary), progress: None, ..self.file })
     }
 
-    /// Records that this job causes the next boot.
+    /// Records that a step begins, together with the rest of [`Self::progress`] and the result so far.
     ///
     /// # Errors
     /// On a disk error.
-    pub fn record_upcoming_reboot(&mut self) -> Result<(), Failure> {
-        self.file.start.iter_mut().for_each(|start| start.reboots = true);
+    pub fn record_step(&mut self, step: RunStep) -> Result<(), Failure> {
+        self.progress.step = step;
+        self.file.progress = Some(Box::new(self.progress.clone()));
         self.files.write(self.job.order, &self.file)
+    }
+
+    /// Returns how far this and earlier processes of the job have come.
+    #[must_use]
+    pub const fn progress(&self) -> &RunProgress {
+        &self.progress
+    }
+
+    /// See [`Self::record_step`].
+    pub const fn progress_mut(&mut self) -> &mut RunProgress {
+        &mut self.progress
+    }
+
+    /// Returns whether an earlier process of the job has made its change, so that only the checks are left.
+    #[must_use]
+    pub const fn is_resumed(&self) -> bool {
+        self.progress.resumes > 0
+    }
+
+    /// Returns whether the unit was stopped during [`Self::run_uninterrupted`].
+    #[must_use]
+    pub const fn has_ignored_stop(&self) -> bool {
+        self.has_ignored_stop
     }
 
     /// Records that this job must be finished from now on. See [`JobFile::is_committed`].
@@ -132,6 +166,11 @@ impl JobProcess {
     /// Adds an installation's changes to the result.
     pub fn record_updates(&mut self, updates: UpdatesResult) {
         self.file.updates = Some(Box::new(updates));
+    }
+
+    /// Returns what [`Self::record_updates`] has added, in this or an earlier process of the job.
+    pub fn updates_mut(&mut self) -> Option<&mut UpdatesResult> {
+        self.file.updates.as_deref_mut()
     }
 
     /// Adds a line to the output.
@@ -178,7 +217,8 @@ impl JobProcess {
         let (reader, writer) = std::io::pipe()?;
         let mut capture = OutputCapture { recorder, ..self.start_capture(reader)? };
         let mut child = spawn(program, start, writer)?;
-        let interrupted = self.wait_for_exit_or_interruption(&mut child, &mut exited, &mut capture).await;
+        let interrupted =
+            self.wait_for_exit_or_interruption(&mut child, &mut exited, &mut capture, self.job.limits.time).await;
         if interrupted.is_none() {
             let _ = timeout(FLUSH, capture.drain()).await;
         }
@@ -202,8 +242,41 @@ impl JobProcess {
             .stderr(Stdio::null())
             .spawn()?;
         let mut child = spawn(program, Command::spawn, writer)?;
-        while self.wait_for_exit_or_interruption(&mut child, &mut exited, &mut capture).await.is_some() {}
+        let limit = self.job.limits.time;
+        while let Some(end) = self.wait_for_exit_or_interruption(&mut child, &mut exited, &mut capture, limit).await {
+            self.has_ignored_stop |= end == JobEnd::Stopped;
+        }
         Ok(self.collect_summary(child, capture, None, false).await)
+    }
+
+    /// Runs a program that moves itself into `scope`, until it exits, `limit` has passed or the unit is stopped. Then ends
+    /// every process in that scope, and none in the job's own unit.
+    ///
+    /// # Errors
+    /// If the program could not be started.
+    pub async fn run_in_scope(
+        &mut self,
+        program: Command,
+        scope: &str,
+        limit: Duration,
+    ) -> Result<JobSummary, Failure> {
+        let mut exited = signal(SignalKind::child())?;
+        let (reader, writer) = std::io::pipe()?;
+        let mut child = spawn(program, Command::spawn, writer)?;
+        let mut capture = self.start_capture(reader)?;
+        let interrupted = self.wait_for_exit_or_interruption(&mut child, &mut exited, &mut capture, limit).await;
+        if interrupted.is_none() {
+            let _ = timeout(FLUSH, capture.drain()).await;
+        }
+        // This fails if the scope is empty, and so gone.
+        let _ = Systemd.stop_job(scope).await;
+        let deadline = Instant::now() + TERM_GRACE + KILL_GRACE;
+        while matches!(child.try_wait(), Ok(None)) && Instant::now() < deadline {
+            let _ = tokio::join!(timeout(POLL, capture.drain()), sleep(POLL));
+        }
+        // It may not have reached its scope.
+        let _ = child.kill();
+        Ok(self.collect_summary(child, capture, interrupted, false).await)
     }
 
     fn start_capture(&mut self, reader: PipeReader) -> Result<OutputCapture, Failure> {
@@ -249,8 +322,9 @@ impl JobProcess {
         child: &mut Child,
         exited: &mut Signal,
         capture: &mut OutputCapture,
+        limit: Duration,
     ) -> Option<JobEnd> {
-        let (deadline, mut save) = (Instant::now() + self.job.limits.time, Instant::now() + SAVE_EVERY / 4);
+        let (deadline, mut save) = (Instant::now() + limit, Instant::now() + SAVE_EVERY / 4);
         loop {
             tokio::select! {
                 biased;
