@@ -88,7 +88,8 @@ async function prefill() {
     if (!params.has('nodes')) nodes = head.nodes;
   }
   if (params.has('service') && by('restart-form')) showBody('restart-service', { service: params.get('service') });
-  by('in-waves').checked ||= params.has('first');
+  // The retry of a restart without waves has none either.
+  by('in-waves').checked ||= params.has('first') || (Boolean(by('restart-form')) && !(params.has('again') && params.has('nodes')));
   for (const field of by('wave-fields').elements) field.value = params.get(field.id) ?? field.value;
   for (const box of all('#choose input')) box.checked ||= nodes.includes(box.value);
   // In a long list, the chosen nodes must be in view.
@@ -99,7 +100,7 @@ async function prefill() {
 async function order(body) {
   const [nodes, { max }] = [all('#choose :checked').map((box) => box.value), by('choose').dataset];
   if (nodes.length === 0) throw new Error('Select at least one node.');
-  if (by('in-waves').checked) return (await import('./updates.js')).draftRollout(kind(), nodes, body);
+  if (by('in-waves').checked && nodes.length > 1) return (await import('./updates.js')).draftRollout(kind(), nodes, body);
   if (nodes.length > max) throw new Error(`One order can name at most ${max} nodes.`);
   const view = await call('POST', '/api/host/drafts', { kind: kind(), nodes, body: JSON.stringify(body) });
   return location.assign(`/orders/${await codeOf(utf8(view.draft.intentJson))}`);

@@ -136,7 +136,7 @@ export const ACTS = {
     // An offline node would hold up the waves after it.
     const isOffline = (row) => row.lastElementChild.textContent.startsWith('offline');
     const nodes = chosen().sort((a, b) => isOffline(a) - isOffline(b)).map(idOf);
-    await draftRollout('install-updates', nodes, { scope: by('scope').value, heldToo: by('held-too').checked });
+    await draftRollout('install-updates', nodes, { scope: by('scope').value, heldToo: by('held-too').checked, reboot: by('reboot').value || undefined, restartServices: by('restart-services').checked || undefined });
   },
   'cancel-rollout': async ({ dataset }) => {
     if (!confirm('Cancel the waves that have not started? Running jobs finish.')) return;

@@ -103,7 +103,8 @@ pub(crate) fn correct_tips(error: &mut clap::Error) {
         .map(|kind| error.get(kind).map(ToString::to_string).unwrap_or_default());
     if error.kind() == ErrorKind::UnknownArgument && !word.starts_with('-') && usage.contains("NODES") {
         let service = usage.contains(" restart ").then_some("to restart a service, name it with --service");
-        let package = usage.contains(" updates install ").then_some("to update only one package, use luciactl exec");
+        let package =
+            usage.contains(" updates install ").then_some("to update only some packages, name them with --only");
         let tips = service.into_iter().chain(package).chain(["separate several nodes with commas, as in web-1,web-2"]);
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(tips.map(StyledStr::from).collect()));
     }

@@ -184,23 +184,25 @@ impl<'a> OrderPage<'a> {
         let is_unsigned_state = line.kind.is_state() && line.signers.is_empty();
         let last = read.head().not_after().or_else(|| is_unsigned_state.then(|| line.at.plus(STATE_DRAFT_LIFETIME)));
         let left = last.map(|last| format_time_left(now, last));
-        let allows_removal = |roster: &Roster| roster.page_kinds.contains(&OrderKind::RemoveIdentity);
-        let page = roster.filter(|roster| {
-            roster.page_kinds.contains(&line.kind) && (allows_removal(roster) || !read.body().ends_an_identity())
-        });
+        let page = roster.filter(|roster| read.body().governing_kinds().all(|kind| roster.page_kinds.contains(&kind)));
         let has_signed = frame.drafting.as_ref().is_some_and(|drafting| line.signers.contains(&drafting.owner));
         let sign_here = |kind| roster.and_then(|roster| PasskeySigning::new(&frame, kind, roster));
         let mut names: Vec<String> = read.head().nodes.iter().filter_map(hostname).collect();
         names.sort_by_cached_key(|name| natural_sort_key(name));
         let mut outcomes: Vec<OutcomeRow> = line.outcomes_by_actor().map(outcome).collect();
         outcomes.sort_by_cached_key(|row| row.name.as_deref().map(natural_sort_key));
-        let words =
-            if frame.user_is_owner() || !is_body_owner_only(line.kind) { read.description_lines() } else { Vec::new() };
+        let words = if frame.user_is_owner() || !is_body_owner_only(read.body()) {
+            read.description_lines()
+        } else {
+            Vec::new()
+        };
         let has_files = !read.body().files().is_empty();
         let form_link = match read.body() {
-            Body::InstallUpdates(install) => {
+            // The forms have no fields for the other members, and must not drop them unnoticed.
+            Body::InstallUpdates(install) if !install.needs_patch_runs() => {
                 Some(format!("/updates#scope={}&held-too={}", install.scope, install.held_too))
             }
+            Body::Restart(restart) if !restart.steps.is_default() => None,
             Body::Exec(_) if !has_files => Some(format!("/run#again={}", line.code)),
             Body::Restart(_) | Body::RestartService(_) => Some(format!("/restart#again={}", line.code)),
             _ => None,
@@ -249,6 +251,15 @@ impl<'a> OrderPage<'a> {
         let waves = format!("&first={first}&then={then}&pause={pause}&stop-after={stop_after}");
         let link = format!("{form}&nodes={ids}{}", if rollout.rules.all_at_once { "" } else { &waves });
         Some((link, pluralize(nodes.len() as u64, "node")))
+    }
+
+    /// Whether an owner can retry its rollout, but it has members that no form has.
+    fn is_retried_without_form(&self) -> bool {
+        let rollout = self.job.as_ref().and_then(|job| job.rollout.as_ref());
+        self.form_link.is_none()
+            && matches!(self.order.kind, OrderKind::InstallUpdates | OrderKind::Restart)
+            && self.frame.user_is_owner()
+            && rollout.is_some_and(|all| all.retry_plan().is_some())
     }
 
     /// Whether an owner can retry its rollout, but only with files that the page does not have.

@@ -35,7 +35,7 @@ problems! {
 
 /// Show which agent each node runs, or update it.
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  luciactl agents\n  luciactl agents update target/packages --all --first 1")]
+#[command(after_help = "Examples:\n  luciactl agents\n  luciactl agents update target/packages --all")]
 pub(crate) struct Agents {
     #[command(subcommand)]
     verb: Option<AgentsVerb>,
@@ -43,14 +43,14 @@ pub(crate) struct Agents {
 
 #[derive(Debug, Subcommand)]
 enum AgentsVerb {
-    /// Update the agent, on all chosen nodes at once or in waves.
+    /// Update the agent: on one node first, and then on the others.
     ///
     /// Each node tries the new agent, and rolls back by itself unless it works. Nodes that already run the release are
     /// skipped, so you can run the command again to catch up. Ctrl-C only stops watching.
     #[command(after_help = "\
 Examples:
   luciactl agents update target/packages web-1
-  luciactl agents update target/packages --all --first 1 --then 25% --pause 15m
+  luciactl agents update target/packages --all --then 25% --pause 15m
   luciactl agents update lucia-node-agent_0.4.0_amd64.tar --label role=db --downgrade
 
 Exit codes:

@@ -1,5 +1,7 @@
 //! `exec`, `reboot`, `restart`, `stop` and `result`: jobs that nodes run on an owner's order.
 
+pub(super) mod steps;
+
 use std::collections::BTreeSet;
 use std::path::Path;
 
@@ -22,6 +24,7 @@ use lucia_proto::orders::{
 use lucia_proto::pki::key::VerificationCode;
 use serde::Serialize;
 
+use self::steps::{OldAgents, StepOptions, require_fit};
 use super::scripts::{self, ScriptError};
 use crate::client::OwnerIdentity;
 use crate::orders::confirmed::Confirmations;
@@ -193,13 +196,14 @@ async fn submit_script(session: &Session, args: &ExecArgs) -> Result<Draft, Fail
 
 /// Reboot nodes, and wait until they are back.
 ///
-/// All chosen nodes reboot at the same time, unless you choose waves. The exit codes are those of exec.
+/// One node reboots first, and then the others together. The job fails if a unit, container or stack that was healthy
+/// before is not afterwards. The exit codes are those of exec.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   luciactl reboot web-1
   luciactl reboot web-1,web-2 --anyway
-  luciactl reboot --label role=web --first 1 --then 1")]
+  luciactl reboot --label role=web --then 1 --before drain.sh --check health.sh --after undrain.sh")]
 #[command(mut_group("NodeChoice", |nodes| nodes.required(true)), mut_arg("all", |all| all.conflicts_with_all(["nodes", "node"])))]
 #[command(mut_arg("nodes", single_list))]
 pub(crate) struct RebootArgs {
@@ -208,17 +212,19 @@ pub(crate) struct RebootArgs {
     /// Reboot even while apt or another job is running, or a program blocks shutdowns.
     #[arg(long)]
     anyway: bool,
+    #[command(flatten)]
+    steps: StepOptions,
 }
 
 /// Restart a service on nodes, and wait until that is done.
 ///
-/// Without --service it reboots them, as luciactl reboot does. All chosen nodes restart at the same time, unless you
-/// choose waves. The exit codes are those of exec.
+/// Without --service it reboots them, as luciactl reboot does. One node goes first, and then the others together.
+/// The job fails if a unit, container or stack that was healthy before is not afterwards. The exit codes are those of exec.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   luciactl restart web-1 --service nginx
-  luciactl restart --label role=web --service nginx --first 1 --then 1")]
+  luciactl restart --label role=web --service nginx --then 1")]
 #[command(mut_group("NodeChoice", |nodes| nodes.required(true)), mut_arg("all", |all| all.conflicts_with_all(["nodes", "node"])))]
 // A further word is more likely a service without --service than another node to reboot.
 #[command(mut_arg("nodes", single_list))]
@@ -226,11 +232,13 @@ pub(crate) struct RestartArgs {
     #[command(flatten)]
     options: JobOptions,
     /// Restart this systemd service instead of rebooting.
-    #[arg(long, value_name = "NAME", value_parser = parse_service)]
+    #[arg(long, value_name = "NAME", value_parser = parse_service, conflicts_with = "StepOptions")]
     service: Option<ServiceName>,
     /// Reboot even while apt or another job is running, or a program blocks shutdowns.
     #[arg(long, conflicts_with = "service")]
     anyway: bool,
+    #[command(flatten)]
+    steps: StepOptions,
 }
 
 fn parse_service(text: &str) -> Result<ServiceName, String> {
@@ -244,23 +252,35 @@ fn parse_service(text: &str) -> Result<ServiceName, String> {
 }
 
 pub(super) async fn reboot_nodes(session: &Session, args: RebootArgs) -> Result<(), Failure> {
-    submit_and_watch(session, "rebooting", &args.options, &Body::Restart(Restart { anyway: args.anyway })).await
+    let (draft, old_agents) = submit_reboot(session, &args).await.map_err(Failure::mark_not_run)?;
+    watch_job(session, &draft, args.options.no_wait).await?;
+    old_agents.require_none()
+}
+
+/// Returns the order that the options describe.
+fn build_reboot(args: &RebootArgs) -> Result<Restart, Failure> {
+    Ok(Restart { anyway: args.anyway, steps: args.steps.to_steps()? })
+}
+
+async fn submit_reboot(session: &Session, args: &RebootArgs) -> Result<(Draft, OldAgents), Failure> {
+    let (me, order) = (session.require_owner("rebooting")?, build_reboot(args)?);
+    let mut targets = JobTargets::choose(session, me, &args.options, OrderKind::Restart).await?;
+    let old_agents = if order.steps.is_default() {
+        OldAgents::default()
+    } else {
+        OldAgents::leave_out(session, &mut targets, "reboot it without the options for scripts and health").await?
+    };
+    let body = Body::Restart(order);
+    require_fit(&body)?;
+    let warning = if targets.is_all_at_once() { "All nodes reboot at the same time." } else { "" };
+    Ok((targets.submit(session, me, &body, warning, &BTreeSet::new()).await?, old_agents))
 }
 
 pub(super) async fn restart_service(session: &Session, args: RestartArgs) -> Result<(), Failure> {
-    let RestartArgs { options, service, anyway } = args;
-    let Some(service) = service else { return reboot_nodes(session, RebootArgs { options, anyway }).await };
-    submit_and_watch(session, "restarting", &options, &Body::RestartService(RestartService { service })).await
-}
-
-async fn submit_and_watch(
-    session: &Session,
-    action: &'static str,
-    options: &JobOptions,
-    body: &Body,
-) -> Result<(), Failure> {
-    let me = session.require_owner(action)?;
-    let draft = submit_job(session, me, options, body, "").await.map_err(Failure::mark_not_run)?;
+    let RestartArgs { options, service, anyway, steps } = args;
+    let Some(service) = service else { return reboot_nodes(session, RebootArgs { options, anyway, steps }).await };
+    let (me, body) = (session.require_owner("restarting")?, Body::RestartService(RestartService { service }));
+    let draft = submit_job(session, me, &options, &body, "").await.map_err(Failure::mark_not_run)?;
     watch_job(session, &draft, options.no_wait).await
 }
 
@@ -513,6 +533,9 @@ mod tests {
             "reboot",
             "reboot a b",
             "reboot a --service x",
+            "restart a --service x --check y",
+            "reboot a --all-at-once --then 1",
+            "updates install a --latest --same-as 1a2b",
             "restart",
             "restart a --all",
             "updates check",

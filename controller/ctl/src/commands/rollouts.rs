@@ -195,6 +195,7 @@ async fn submit_retry(session: &Session, args: &RetryArgs) -> Result<Draft, Fail
             then: Some(WaveSize::Nodes(then)),
             pause: Some(pause_seconds),
             stop_after: Some(stop_after),
+            all_at_once: false,
         }
     };
     let plan = JobPlan {

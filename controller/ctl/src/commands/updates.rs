@@ -1,34 +1,41 @@
 //! `updates`: which packages are pending, checking now, and installing them.
 
-use std::collections::BTreeMap;
+mod versions;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, ValueEnum};
 use lucia_people::api::host_api::NodeView;
 use lucia_people::api::updates::{UpdatesLine, UpdatesView};
 use lucia_people::text::table::{Screen, Tone, plain_cell, plain_cell_or, render_table};
 use lucia_people::text::update_text::{
     describe_totals, describe_unlisted_count, describe_update_count, update_check_sections,
 };
+use lucia_proto::base::glob::Glob;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::text::{escape, format_duration, pluralize};
 use lucia_proto::node::heartbeat::{UpdateState, Updates};
 use lucia_proto::node::queries::QueryKind;
 use lucia_proto::node::updates::CheckUpdates;
-use lucia_proto::orders::{Body, Draft, InstallUpdates, OrderKind, UpdateScope};
+use lucia_proto::orders::{Body, Draft, InstallUpdates, OrderBody as _, OrderKind, RebootRule, UpdateScope};
+use lucia_proto::pki::key::VerificationCode;
 use serde::Serialize;
 use tokio::time::sleep;
 
+use self::versions::{PendingVersions, fetch_installed_versions, fetch_lines, fetch_remaining_packages};
+use super::jobs::steps::{OldAgents, StepOptions, bounded_globs, require_fit};
 use super::jobs::watch_job;
 use crate::call_error::CallError;
-use crate::client::Client;
 use crate::orders::follow::NOT_DONE;
 use crate::orders::job_targets::{JobOptions, JobTargets};
+use crate::orders::sign::resolve_order_code;
 use crate::output::print_note;
 use crate::output::text::{abbreviated_list, format_update_facts};
-use crate::problem::{Failure, problems};
+use crate::problem::{FAILED, Failure, problems};
 use crate::select::find::fetch_node;
+use crate::select::prefix::IdPrefix;
 use crate::select::{NodeChoice, SelectionError, single_list};
 use crate::session::Session;
 
@@ -36,9 +43,12 @@ const CHECK_POLL_GAP: Duration = Duration::from_secs(1);
 const CHECK_WAIT_MAX: Duration = Duration::from_secs(600);
 
 problems! {
-    /// Why updates were not checked.
+    /// Why updates were not checked or installed.
     enum UpdatesError {
         NotChecked(nodes: String) = "check_not_done", NOT_DONE, ["the check was not completed on {nodes}"];
+        Unproven(code: VerificationCode, nodes: String) = "not_possible", FAILED,
+            ["nothing was ordered: order {code} has not succeeded on {nodes}."],
+            ["See luciactl orders result {code}. To install its versions anyway, run this without --yes."];
     }
 }
 
@@ -69,22 +79,26 @@ enum UpdatesVerb {
     #[command(after_help = "Examples:\n  luciactl updates check web-1\n  luciactl updates check --all")]
     #[command(mut_group("NodeChoice", |nodes| nodes.required(true)))]
     Check(NodeChoice),
-    /// Install updates, on all chosen nodes at once or in waves.
+    /// Install updates: on one node first, and then on the others.
     ///
-    /// Edited configuration files are kept, no package is removed, and no node reboots. Ctrl-C only stops watching.
+    /// You sign the packages and versions that the nodes' last checks found, and no node installs any other. Edited
+    /// configuration files are kept, and no package is removed. The job fails if a unit, container or stack that was healthy
+    /// before is not afterwards. Ctrl-C only stops watching.
     #[command(after_help = "\
 Examples:
   luciactl updates install web-1
-  luciactl updates install --all --security
-  luciactl updates install --label role=web --first 1 --then 25% --pause 15m --stop-after 1
+  luciactl updates install --all --security --dry-run
+  luciactl updates install --all --only openssl,'libssl*' --restart-services
+  luciactl updates install --label env=prod --same-as 1a2b-3c4d-5e6f --then 25% --pause 15m
+  luciactl updates install --label role=web --reboot if-needed --before drain.sh --check health.sh --after undrain.sh
 
 Exit codes:
   0  it succeeded on every node
   1  it failed on a node, or the rollout stopped
-  2  a node has not run it, or its result is unknown
+  2  a node was left out or has not run it, or its result is unknown
   See luciactl --help for the others.")]
     #[command(mut_group("NodeChoice", |nodes| nodes.required(true)), mut_arg("nodes", single_list))]
-    Install(InstallArgs),
+    Install(Box<InstallArgs>),
 }
 
 #[derive(Debug, Args)]
@@ -95,8 +109,38 @@ struct InstallArgs {
     /// Also upgrade Docker and containerd, which restarts containers. Packages held with apt-mark always stay.
     #[arg(long)]
     held_too: bool,
+    /// Upgrade only these packages, separated by commas. * stands for any characters.
+    #[arg(long, value_name = "PACKAGES", value_delimiter = ',')]
+    only: Vec<Glob>,
+    /// Neither upgrade nor add these packages.
+    #[arg(long, value_name = "PACKAGES", value_delimiter = ',')]
+    exclude: Vec<Glob>,
+    /// Install exactly the versions that this earlier order did. A node that cannot get them installs nothing.
+    #[arg(long, value_name = "CODE", conflicts_with_all = ["security", "latest"])]
+    same_as: Option<IdPrefix>,
+    /// Sign no list of versions: each node installs whatever its sources offer when its turn comes.
+    #[arg(long)]
+    latest: bool,
+    /// Whether each node reboots after the installation.
+    #[arg(long, value_name = "WHEN", default_value = "never")]
+    reboot: RebootChoice,
+    /// Restart the services that use old libraries, unless the node reboots.
+    #[arg(long)]
+    restart_services: bool,
+    /// Show what would be installed where, and sign nothing.
+    #[arg(long)]
+    dry_run: bool,
     #[command(flatten)]
     options: JobOptions,
+    #[command(flatten)]
+    steps: StepOptions,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum RebootChoice {
+    IfNeeded,
+    Always,
+    Never,
 }
 
 pub(super) async fn run_updates(session: &Session, args: UpdatesArgs) -> Result<(), Failure> {
@@ -134,19 +178,6 @@ async fn show_updates(session: &Session, args: &UpdatesArgs) -> Result<(), Failu
     let mut view = client.fetch_updates().await?;
     view.nodes.retain(|line| chosen.iter().any(|node| node.node_id == line.node_id));
     out.print(&view, || format_fleet_updates(&view, out.screen))
-}
-
-/// Adds the packages that a heartbeat has no room for, unless the node has counted again since.
-async fn fetch_remaining_packages(client: &Client, node: &NodeId, updates: &mut Updates) -> Result<(), CallError> {
-    while let Some(from) = u32::try_from(updates.packages.len()).ok().filter(|listed| *listed < updates.count) {
-        let query = CheckUpdates { stack: None, from: Some(from) };
-        let page = client.query_node(node, QueryKind::CheckUpdates, &query, |view| view.check_updates).await?;
-        match page.packages.filter(|more| !more.is_empty() && page.checked_at == updates.checked_at) {
-            Some(more) => updates.packages.extend(more.iter().cloned()),
-            None => break,
-        }
-    }
-    Ok(())
 }
 
 fn format_fleet_updates(view: &UpdatesView, screen: Screen) -> String {
@@ -265,17 +296,159 @@ async fn check_for_updates(session: &Session, args: &NodeChoice) -> Result<(), F
 }
 
 async fn install_updates(session: &Session, args: &InstallArgs) -> Result<(), Failure> {
-    let first_wave = submit_installation(session, args).await.map_err(Failure::mark_not_run)?;
-    watch_job(session, &first_wave, args.options.no_wait).await
+    let (first_wave, old_agents) = submit_installation(session, args).await.map_err(Failure::mark_not_run)?;
+    if let Some(draft) = first_wave {
+        watch_job(session, &draft, args.options.no_wait).await?;
+    }
+    old_agents.require_none()
 }
 
-async fn submit_installation(session: &Session, args: &InstallArgs) -> Result<Draft, Failure> {
-    let me = session.require_owner("installing updates")?;
-    let targets = JobTargets::choose(session, me, &args.options, OrderKind::InstallUpdates).await?;
-    let lines = session.client.fetch_updates().await?.nodes.into_iter();
-    let idle = lines.filter(|line| (if args.security { line.security_count } else { line.count }) == 0);
+/// Returns the order that the options describe, without any versions.
+fn build_installation(args: &InstallArgs) -> Result<InstallUpdates, Failure> {
     let scope = if args.security { UpdateScope::Security } else { UpdateScope::All };
-    let body = Body::InstallUpdates(InstallUpdates { scope, held_too: args.held_too });
-    let warning = if targets.is_all_at_once() { "All nodes install at the same time." } else { "" };
-    targets.submit(session, me, &body, warning, &idle.map(|line| line.node_id).collect()).await
+    Ok(InstallUpdates {
+        only: bounded_globs("--only", &args.only)?,
+        exclude: bounded_globs("--exclude", &args.exclude)?,
+        reboot: match args.reboot {
+            RebootChoice::IfNeeded => Some(RebootRule::IfNeeded),
+            RebootChoice::Always => Some(RebootRule::Always),
+            RebootChoice::Never => None,
+        },
+        restart_services: args.restart_services,
+        steps: args.steps.to_steps()?,
+        ..InstallUpdates::new(scope, args.held_too)
+    })
+}
+
+/// Limits an order to the versions of `--same-as`, or else to the pending ones. Returns warnings about them.
+async fn pin_versions(
+    session: &Session,
+    args: &InstallArgs,
+    order: &mut InstallUpdates,
+    pending: &PendingVersions,
+) -> Result<Vec<String>, Failure> {
+    let Some(earlier) = &args.same_as else {
+        let versions = order.versions.insert(pending.to_signed_list());
+        let unknown = abbreviated_list(&pending.unknown, session.out.wide).map(|names| {
+            format!(
+                "Warning: not all updates of {names} are known, and only those above get installed. See luciactl updates, or \
+                 sign no list with --latest."
+            )
+        });
+        let is_used = |glob: &&Glob| {
+            versions.upgrades.names().flat_map(|name| name.split(':').chain([name])).any(|name| glob.matches(name))
+        };
+        let unused = abbreviated_list(order.only.iter().filter(|glob| !is_used(glob)), true);
+        return Ok(unknown
+            .into_iter()
+            .chain(unused.map(|globs| format!("Warning: no pending update matches {globs}.")))
+            .collect());
+    };
+    let code = resolve_order_code(&session.client, earlier, args.options.yes).await?;
+    let (versions, unproven) = fetch_installed_versions(&session.client, &code).await?;
+    (order.versions, order.exact) = (Some(versions), true);
+    match unproven {
+        Some(nodes) if args.options.yes => Err(UpdatesError::Unproven(code, nodes).into()),
+        nodes => {
+            Ok(nodes.into_iter().map(|nodes| format!("Warning: order {code} has not succeeded on {nodes}.")).collect())
+        }
+    }
+}
+
+/// Returns the first wave, which a dry run does not have.
+async fn submit_installation(session: &Session, args: &InstallArgs) -> Result<(Option<Draft>, OldAgents), Failure> {
+    let (client, me) = (&session.client, session.require_owner("installing updates")?);
+    let mut order = build_installation(args)?;
+    let mut targets = JobTargets::choose(session, me, &args.options, OrderKind::InstallUpdates).await?;
+    let old_agents = if args.latest && !order.needs_patch_runs() {
+        OldAgents::default()
+    } else {
+        OldAgents::leave_out(session, &mut targets, "use --latest with no other option than --security and --held-too")
+            .await?
+    };
+    let pending = if args.dry_run || !(args.latest || args.same_as.is_some()) {
+        PendingVersions::fetch(client, &order, targets.ids()).await?
+    } else {
+        let lines = fetch_lines(client, targets.ids()).await?.into_iter();
+        let idle = lines.filter(|line| (if args.security { line.security_count } else { line.count }) == 0);
+        PendingVersions { idle: idle.map(|line| line.node_id).collect(), ..PendingVersions::default() }
+    };
+    let mut warnings = if args.latest { Vec::new() } else { pin_versions(session, args, &mut order, &pending).await? };
+    let body = Body::InstallUpdates(order.clone());
+    require_fit(&body)?;
+    if args.dry_run {
+        warnings.iter().for_each(|warning| print_note(warning));
+        let report = DryRunReport::new(&order, &pending);
+        session.out.print(&report, || report.describe(session.out.screen, session.out.wide))?;
+        return Ok((None, old_agents));
+    }
+    warnings.extend(targets.is_all_at_once().then(|| "All nodes install at the same time.".to_owned()));
+    Ok((Some(targets.submit(session, me, &body, &warnings.join("\n"), &pending.idle).await?), old_agents))
+}
+
+/// What `--dry-run` prints.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct DryRunReport<'a> {
+    /// The text that would be signed.
+    description: Vec<String>,
+    packages: Vec<PlannedPackage<'a>>,
+    /// The nodes whose updates are not all known.
+    unknown: &'a BTreeSet<Hostname>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct PlannedPackage<'a> {
+    name: &'a str,
+    version: &'a str,
+    is_new: bool,
+    /// The nodes that would get it, by their last check.
+    nodes: BTreeSet<&'a Hostname>,
+}
+
+impl<'a> DryRunReport<'a> {
+    fn new(order: &'a InstallUpdates, pending: &'a PendingVersions) -> Self {
+        let mut description = Vec::new();
+        order.describe(&mut description);
+        let offered = pending.nodes_by_version.iter();
+        let packages = match order.versions.as_ref().filter(|_| order.exact) {
+            None => offered
+                .map(|((name, version, is_new), nodes)| PlannedPackage {
+                    name,
+                    version,
+                    is_new: *is_new,
+                    nodes: nodes.iter().collect(),
+                })
+                .collect(),
+            // A node that is offered a later version gets the signed one, if its source still has that.
+            Some(versions) => versions
+                .entries()
+                .filter(|(name, _, is_new)| order.chooses(name, *is_new))
+                .map(|(name, version, is_new)| {
+                    let nodes = offered.clone().filter(|((other, ..), _)| other == name).flat_map(|(_, nodes)| nodes);
+                    PlannedPackage { name, version, is_new, nodes: nodes.collect() }
+                })
+                .collect(),
+        };
+        Self { description, packages, unknown: &pending.unknown }
+    }
+
+    fn describe(&self, screen: Screen, names_all: bool) -> String {
+        let row = |package: &PlannedPackage<'_>| {
+            vec![
+                plain_cell(escape(package.name)),
+                plain_cell(escape(package.version)),
+                plain_cell(if package.is_new { "add" } else { "upgrade" }),
+                plain_cell_or(abbreviated_list(&package.nodes, names_all), "-"),
+            ]
+        };
+        let rows = Vec::from_iter(self.packages.iter().map(row));
+        let table = if rows.is_empty() {
+            "No updates are pending.\n".to_owned()
+        } else {
+            render_table(&["PACKAGE", "VERSION", "CHANGE", "NODES"], &rows, screen)
+        };
+        format!("{}\n\n{table}\nThis was a dry run, so nothing was signed.\n", self.description.join("\n"))
+    }
 }

@@ -87,9 +87,25 @@ pub(super) async fn diagnose_node(session: &Session, args: Why) -> Result<(), Fa
     let why = DiagnosisReport {
         joined: TokenAdmission::fetch(client, &view.node).await,
         site: fetch_site_problems(client).await,
+        failed_runs: fetch_failed_runs(client, &view, &drafts).await,
         ..DiagnosisReport::new(&view, &drafts)
     };
     out.print(&why, || why.describe(&view, out.screen))
+}
+
+/// Returns why the node's last installation or restart has failed, which names what it broke.
+async fn fetch_failed_runs(client: &Client, view: &NodeView, drafts: &[DraftLine]) -> Vec<String> {
+    let (id, mut runs) = (&view.node.node_id, Vec::new());
+    for (order, _) in failed_jobs_by_node(drafts, view.server_time).remove(id).unwrap_or_default() {
+        if matches!(order.kind, OrderKind::InstallUpdates | OrderKind::Restart | OrderKind::RestartService)
+            && let Ok(progress) = client.fetch_order_progress(&order.code, None).await
+        {
+            let reason =
+                progress.nodes.iter().find(|node| node.node_id == *id).and_then(|node| node.reported_end_reason());
+            runs.extend(reason.map(|reason| format!("{} ({}): {reason}", order.code, order.kind.as_str())));
+        }
+    }
+    runs
 }
 
 /// A token may not be allowed to read the status, which must not hide the diagnosis.
@@ -188,6 +204,9 @@ struct DiagnosisReport {
     #[serde(skip_serializing_if = "Option::is_none")]
     agent_trial: Option<String>,
     refused_orders: Vec<RefusedOrder>,
+    /// The reasons of installations and restarts that have failed.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    failed_runs: Vec<String>,
     /// What is worth an alert although the node is healthy.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     notices: Vec<String>,
@@ -217,6 +236,7 @@ impl DiagnosisReport {
         Self {
             notices: notices(node, Some(&updates), &failed).iter().map(|notice| notice.text.to_string()).collect(),
             site: Vec::new(),
+            failed_runs: Vec::new(),
             joined: None,
             records: view.records.clone(),
             node_id: node.node_id.clone(),
@@ -280,6 +300,9 @@ impl DiagnosisReport {
         }
         for notice in &self.notices {
             push_field(&mut out, "notice", notice);
+        }
+        for run in &self.failed_runs {
+            push_field(&mut out, "failed", run);
         }
         for problem in &self.site {
             push_field(&mut out, "site", problem);

@@ -18,6 +18,7 @@ use lucia_proto::register::Register;
 use crate::client::OwnerIdentity;
 use crate::orders::rollout::{JobPlan, WaveOptions};
 use crate::problem::{Failure, USAGE, problems};
+use crate::roster::check_policy_allows;
 use crate::select::registered::find_registered;
 use crate::select::{NodeChoice, Selection, SelectionError};
 use crate::session::Session;
@@ -61,6 +62,7 @@ fn parse_lifetime(text: &str) -> Result<Duration, &'static str> {
 /// The nodes that a job's options choose.
 pub(crate) struct JobTargets<'a> {
     options: &'a JobOptions,
+    waves: WaveOptions,
     trust: Arc<Trust>,
     /// What the controller reports about the chosen nodes.
     lines: Vec<NodeLine>,
@@ -100,7 +102,14 @@ impl<'a> JobTargets<'a> {
             selection.nodes.extend(ids.iter().filter(|id| register.member(id).is_some()).cloned());
         }
         let lines = selection.skip_leaving(client, register).await?;
-        Ok(Self { options, trust, lines, selection, assume_yes: options.yes })
+        Ok(Self {
+            options,
+            waves: options.waves.with_default_for(kind),
+            trust,
+            lines,
+            selection,
+            assume_yes: options.yes,
+        })
     }
 
     /// Returns the register that they were chosen in.
@@ -124,7 +133,7 @@ impl<'a> JobTargets<'a> {
 
     /// Whether several nodes would run the job at the same time.
     pub(crate) fn is_all_at_once(&self) -> bool {
-        self.count() > 1 && !self.options.waves.is_requested()
+        self.count() > 1 && !self.waves.is_requested()
     }
 
     pub(crate) fn contains(&self, node: &NodeId) -> bool {
@@ -151,6 +160,7 @@ impl<'a> JobTargets<'a> {
         idle: &BTreeSet<NodeId>,
     ) -> Result<Draft, Failure> {
         let (Self { options, lines: fleet, selection, assume_yes, .. }, register) = (self, self.register()?);
+        body.included_kinds().into_iter().try_for_each(|kind| check_policy_allows(&self.trust.roster, kind))?;
         let lines: BTreeMap<_, _> = fleet.iter().map(|line| (&line.node_id, line)).collect();
         let mut nodes: Vec<_> = selection.nodes.iter().cloned().collect();
         nodes.sort_by_cached_key(|node| {
@@ -161,7 +171,7 @@ impl<'a> JobTargets<'a> {
             let name = register.node(node).map(|node| natural_sort_key(node.hostname.as_str()));
             (typed.unwrap_or(usize::MAX), is_offline, idle.contains(node), name)
         });
-        let plan = JobPlan { body, nodes, waves: options.waves, valid_for: options.valid_for, warning };
+        let plan = JobPlan { body, nodes, waves: self.waves, valid_for: options.valid_for, warning };
         let drafts = plan.confirm_and_submit(session, me, fleet, *assume_yes).await?;
         Ok(drafts.into_iter().next().ok_or(SelectionError::NoNodes)?)
     }

@@ -17,7 +17,7 @@ use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::text::{format_duration, parse_duration, pluralize};
 use lucia_proto::node::liveness::Liveness;
-use lucia_proto::orders::{Body, Draft, OrderCode, OrderSignature, Terms};
+use lucia_proto::orders::{Body, Draft, OrderCode, OrderKind, OrderSignature, Terms};
 use lucia_proto::pki::key::VerificationCode;
 
 use crate::client::{Client, OwnerIdentity};
@@ -41,7 +41,7 @@ problems! {
 
 /// The waves of a rollout are drafted together.
 const DRAFTED_WITHIN: Duration = Duration::from_secs(60);
-const WAVES: &str = "Waves (any of these turns them on)";
+const WAVES: &str = "Waves (updates and restarts have them by default; for other jobs, any size or rule turns them on)";
 
 // A doc comment here would become the help of each command that has these.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Args)]
@@ -58,6 +58,9 @@ pub(crate) struct WaveOptions {
     /// Start no further wave once this many nodes have failed [default: 1].
     #[arg(long, value_name = "N", help_heading = WAVES)]
     pub(crate) stop_after: Option<u32>,
+    /// Use no waves: all nodes start at the same time.
+    #[arg(long, conflicts_with_all = ["first", "then", "pause", "stop_after"], help_heading = WAVES)]
+    pub(crate) all_at_once: bool,
 }
 
 fn parse_pause(text: &str) -> Result<u32, &'static str> {
@@ -67,7 +70,16 @@ fn parse_pause(text: &str) -> Result<u32, &'static str> {
 
 impl WaveOptions {
     pub(crate) fn is_requested(self) -> bool {
-        self != Self::default()
+        self != Self::default() && !self.all_at_once
+    }
+
+    /// Lets one node go first with a job that can take nodes down, unless an option says otherwise.
+    pub(crate) fn with_default_for(self, kind: OrderKind) -> Self {
+        let is_risky = matches!(
+            kind,
+            OrderKind::InstallUpdates | OrderKind::Restart | OrderKind::RestartService | OrderKind::UpdateAgent
+        );
+        if is_risky && self == Self::default() { Self { first: Some(WaveSize::Nodes(1)), ..self } } else { self }
     }
 
     pub(crate) fn rules(self) -> WaveRules {

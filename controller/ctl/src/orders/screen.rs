@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use lucia_people::api::agents::{AgentLine, Obstacle};
+use lucia_people::api::agents::{AgentLine, Obstacle, describe_old_agent};
 use lucia_people::api::uploads::release_option;
 use lucia_proto::base::limits::ORDER_NODES_MAX;
 use lucia_proto::base::text::pluralize;
@@ -149,6 +149,7 @@ fn action_lines(order: &ParsedDraft<'_>, width: Option<usize>) -> Vec<String> {
 fn is_hash_line(body: &Body, line: &str) -> bool {
     line.ends_with(&match body {
         Body::Exec(exec) if body.files().is_empty() => exec.script.sha256().to_string(),
+        Body::InstallUpdates(_) | Body::Restart(_) => return line.starts_with("Script SHA-256 "),
         Body::ExecStop(stop) => stop.order.to_string(),
         Body::Cancel(cancel) => cancel.order.to_string(),
         Body::Admit(admit) => admit.fingerprint.to_string(),
@@ -203,20 +204,25 @@ pub(super) fn fold_script_line(line: String, width: Option<usize>) -> Vec<String
 /// Returns warnings about what would block these orders on their nodes. Empty if the controller does not report that.
 async fn fetch_obstacle_warnings(client: &Client, register: &Register, orders: &[ParsedDraft<'_>]) -> Vec<String> {
     // No policy stops a revocation.
-    let kind = orders.first().filter(|order| !order.body().is_revocation()).map(|order| order.head().kind);
-    let Some(kind) = kind.filter(|kind| kind.executors().contains(&Actor::Node)) else { return Vec::new() };
+    let body = orders.first().map(ParsedDraft::body).filter(|body| !body.is_revocation());
+    let Some(body) = body.filter(|body| body.kind().executors().contains(&Actor::Node)) else { return Vec::new() };
     let nodes: BTreeSet<_> = orders.iter().flat_map(|order| order.head().nodes.clone()).collect();
     let agents: Vec<AgentLine> = fetch_rows(client, register, &nodes).await.unwrap_or_default();
-    let warning = |obstacle: Obstacle| {
-        let hit = agents.iter().filter(|agent| agent.obstacle_for(kind) == Some(obstacle));
+    let warning = |is_hit: &dyn Fn(&AgentLine) -> bool, text: &str| {
+        let hit = agents.iter().filter(|agent| is_hit(agent));
         // The controller chooses this list, and a long one would push the order off the screen.
-        Some(format!(
-            "Warning for {}: {}",
-            abbreviated_list(hit.map(|agent| &agent.hostname), false)?,
-            obstacle.describe(kind)
-        ))
+        Some(format!("Warning for {}: {text}", abbreviated_list(hit.map(|agent| &agent.hostname), false)?))
     };
-    Obstacle::ALL.into_iter().filter_map(warning).collect()
+    let kinds = std::iter::once(body.kind()).chain(body.included_kinds());
+    let obstacles =
+        kinds.flat_map(|kind| Obstacle::ALL.map(|obstacle| (kind, obstacle))).filter_map(|(kind, obstacle)| {
+            warning(&|agent| agent.obstacle_for(kind) == Some(obstacle), &obstacle.describe(kind))
+        });
+    let old_agents = describe_old_agent(body).and_then(|text| warning(&|agent| agent.lacks_patch_runs, text));
+    let mut warnings = Vec::from_iter(obstacles.chain(old_agents));
+    // An invalid policy has the same text for every kind.
+    warnings.dedup();
+    warnings
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::{DRAFTS_MAX, ORDER_AHEAD};
 use lucia_proto::base::text::{error_chain, escape};
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::orders::{Body, Draft, DraftError, OrderKind, OrderSignature, ParsedDraft, Terms};
+use lucia_proto::orders::{Body, Draft, DraftError, OrderSignature, ParsedDraft, Terms};
 use lucia_proto::owners::owner::{KeyUse, Role};
 use lucia_proto::owners::policy::Rule;
 use lucia_proto::owners::roster::VerifiedRoster;
@@ -86,10 +86,7 @@ fn check_fleet(draft: &ParsedDraft<'_>, fleet: &Digest) -> Result<(), SignError>
 pub(crate) fn check_signable(draft: &ParsedDraft<'_>, roster: &VerifiedRoster, now: UnixTime) -> Result<(), Failure> {
     let (head, code) = (draft.head(), draft.verification_code());
     if !draft.body().is_revocation() {
-        if draft.body().ends_an_identity() {
-            roster::check_policy_allows(roster, OrderKind::RemoveIdentity)?;
-        }
-        roster::check_policy_allows(roster, head.kind)?;
+        draft.body().governing_kinds().try_for_each(|kind| roster::check_policy_allows(roster, kind))?;
     }
     if matches!(head.terms, Terms::Revision { .. }) {
         return Err(SignError::WholeSet(code).into());

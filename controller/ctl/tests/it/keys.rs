@@ -68,6 +68,7 @@ fn expected_refusal_and_its_fix_are_shown_before_signing() {
     let world = world();
     let line = |id: &NodeId, name: &Hostname, supported: bool| AgentLine {
         has_invalid_policy: false,
+        lacks_patch_runs: false,
         node_id: id.clone(),
         hostname: name.clone(),
         version: None,

@@ -46,7 +46,7 @@ fn serve_query(node: &TestNode, status: u16, text: impl Into<String>) -> Step {
 
 fn install_draft(world: &OrderWorld, node: &TestNode, held_too: bool) -> Draft {
     let head = OrderHead { nodes: vec![node.node_id.clone()], ..world.head(OrderKind::InstallUpdates) };
-    Draft::new(head, &Body::InstallUpdates(InstallUpdates { scope: UpdateScope::All, held_too })).unwrap()
+    Draft::new(head, &Body::InstallUpdates(InstallUpdates::new(UpdateScope::All, held_too))).unwrap()
 }
 
 fn order_id(draft: &Draft) -> OrderId {

@@ -6,7 +6,6 @@ use lucia_people::api::owner_api::{DraftView, DraftsView, StateOrdersView};
 use lucia_people::api::read_only::ReadScope;
 use lucia_people::api::states::StatesView;
 use lucia_proto::base::code::Code;
-use lucia_proto::orders::OrderHead;
 use lucia_proto::owners::owner::Role;
 use lucia_proto::pki::key::VerificationCode;
 
@@ -45,9 +44,7 @@ pub(super) async fn create_draft_from_form(state: &AppState, request: &CheckedCa
 pub(super) async fn get_draft(state: &AppState, request: &CheckedCall<'_>) -> Result<DraftView, Refusal> {
     let code = request.path_code()?.clone();
     let view = run_blocking(state, move |parts| parts.orders.get_draft(&code)).await?;
-    if may_read_scripts(state, request)
-        || OrderHead::parse(&view.draft.head_json).is_ok_and(|head| !is_body_owner_only(head.kind))
-    {
+    if may_read_scripts(state, request) || view.draft.parse().is_ok_and(|read| !is_body_owner_only(read.body())) {
         return Ok(view);
     }
     Err(Refusal::new(Code::RoleRequired, "Only owners can read a script, because it may hold secrets."))
