@@ -22,6 +22,7 @@ mod people;
 mod provisioning;
 mod recent;
 mod records;
+mod schedules;
 #[cfg(test)]
 mod tests;
 
@@ -41,6 +42,7 @@ pub use node::NodeRecord;
 pub use provisioning::{AcceptedToken, Shutdown};
 pub use recent::HourlyWindow;
 pub use records::{Rates, Records};
+pub use schedules::{ScheduleChange, Schedules};
 
 use anchor::Anchor;
 use entry::Line;

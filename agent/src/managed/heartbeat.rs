@@ -31,6 +31,7 @@ use lucia_proto::node::requests::REQUESTS;
 use lucia_proto::node::usage::DETAILS;
 use lucia_proto::orders::exchange::OrdersReport;
 use lucia_proto::orders::status::STATES;
+use lucia_proto::owners::schedules::SCHEDULES_CHANGED;
 use thiserror::Error;
 use tokio::time::{sleep, timeout};
 
@@ -273,6 +274,9 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
         let known_digest = labels.as_ref().map(|labels| labels.digest().to_string());
         if extensions.get(agent::LABELS).is_some_and(|digest| Some(digest) != known_digest.as_deref()) {
             self.inbox.borrow_mut().refresh_worker_time();
+        }
+        if let Some(at) = extensions.get(SCHEDULES_CHANGED).and_then(|at| at.parse().ok()) {
+            self.inbox.borrow_mut().note_schedules_changed(at);
         }
         // Another loop writes the keys, so that a slow disk or directory delays no heartbeat.
         self.shared.replies.send_replace(());

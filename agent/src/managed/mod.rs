@@ -13,6 +13,7 @@
 //! | `requests` | waits at the controller, and wakes the heartbeat loop | held for up to 35 s |
 //! | `asks` | answers what the policy allows | when asked |
 //! | `jobs` | starts, adopts and stops jobs | with each reply; at least every second while there is a job |
+//! | `schedules` | queues the runs that are due | when one is due; with each reply; 30 s |
 //! | `results` | reports on jobs and sends answers, until acknowledged | when there is something to send |
 //! | `updates` | has apt count the waiting updates | after 2 min, then 6 h ± a tenth; when asked; after an installation |
 //! | `trial` | reads the agent's own updates, and reports to the watcher | with each reply; twice a second during a trial |
@@ -32,6 +33,7 @@ pub mod removal;
 mod requests;
 mod results;
 mod runtime;
+mod schedules;
 pub mod shared;
 mod stacks;
 mod trial;
@@ -194,6 +196,7 @@ pub async fn run_loops_until_exit<T: Transport>(
         why = Box::pin(requests) => broke("requests", why),
         why = Box::pin(queries) => broke("asks", why),
         why = Box::pin(jobs.run_until_fatal_error()) => broke("jobs", why),
+        why = Box::pin(schedules::queue_runs_until_fatal_error(&shared, &inbox)) => broke("schedules", why),
         why = Box::pin(results) => broke("results", why),
         why = Box::pin(updates) => broke("updates", why),
         why = Box::pin(trial.run_forever()) => broke("trial", why),

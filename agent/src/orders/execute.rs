@@ -10,7 +10,7 @@ use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::state::DatedChange;
 use lucia_proto::orders::status::{OrderSigner, StateOrigin};
-use lucia_proto::orders::{OrderBody, OrderCode, OrderId, OrderRefusal, SignedOrder};
+use lucia_proto::orders::{Body, OrderBody, OrderCode, OrderHead, OrderId, OrderRefusal, SignedOrder};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
@@ -102,6 +102,19 @@ pub enum Shutdown {
 pub struct DesiredState {
     /// The SSH keys of accounts.
     pub keys: OrderedKeys,
+    /// The orders that set schedules.
+    pub schedules: Vec<AcceptedOrder>,
+}
+
+/// An order in force, parsed.
+#[derive(Debug)]
+pub struct AcceptedOrder {
+    /// Its id.
+    pub id: OrderId,
+    /// Its head.
+    pub head: OrderHead,
+    /// Its body.
+    pub body: Body,
 }
 
 /// One subject in force, and the order that set it.

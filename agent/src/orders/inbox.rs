@@ -3,6 +3,7 @@
 //! | module | holds |
 //! |---|---|
 //! | `removal` | the worker's notice that this node is removed |
+//! | `runs` | the runs of schedules |
 //! | `self_test` | the proof that a new release can verify orders |
 //! | `states` | what only state orders need |
 //! | [`offer`] | the parts of a heartbeat's reply, each checked separately |
@@ -13,6 +14,7 @@
 
 pub mod offer;
 mod removal;
+mod runs;
 mod self_test;
 mod states;
 
@@ -26,7 +28,7 @@ use lucia_proto::base::limits::{ORDER_AHEAD, OUTCOMES_MAX};
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::exchange::{NodeOutcome, OrdersReport};
-use lucia_proto::orders::{Actor, CheckContext, OrderHead, OrderId, OrderKind, OrderRefusal, SignedOrder};
+use lucia_proto::orders::{Actor, Body, CheckContext, OrderHead, OrderId, OrderKind, OrderRefusal, SignedOrder};
 use lucia_proto::owners::freshness::{Freshness, FreshnessError, SignedFreshness};
 use lucia_proto::owners::owner::Role;
 use lucia_proto::owners::roster::{SignedRoster, VerifiedRoster};
@@ -40,7 +42,7 @@ use crate::host::state::{StateDir, StateError, StateFile};
 use crate::host::status::{self, ORDERS_SHOWN, OwnersStatus, RecentOrder};
 use crate::keys::OrderedKeys;
 use crate::orders;
-use crate::orders::execute::{NodeContext, OrderError};
+use crate::orders::execute::{AcceptedOrder, DesiredState, NodeContext, OrderError};
 use crate::orders::job::Clearance;
 use crate::orders::job::files::JobFiles;
 use crate::orders::record::{LoadedRecord, OrderRecord, RefusedOrder, keep_last, verified_body};
@@ -71,11 +73,14 @@ pub struct OrderInbox {
     booted_at: UnixTime,
     freshness: Freshness,
     answered_at: Option<UnixTime>,
+    /// When the worker's last answer arrived, as time since boot.
+    answer_arrived_at: Duration,
     /// Orders that were refused since the start, oldest first.
     refused: Vec<(OrderId, RecentOrder)>,
     /// Unreported refusals. Kept only in memory: resending such an order produces the refusal again.
     unreported: Vec<NodeOutcome>,
     keys: Arc<OrderedKeys>,
+    schedules: Vec<AcceptedOrder>,
     has_news: bool,
     /// The last reply brought a stop, so the next one may bring another.
     stops_arriving: bool,
@@ -119,6 +124,8 @@ impl OrderInbox {
             is_record_unsaved: false,
             freshness: Freshness::default(),
             answered_at: None,
+            answer_arrived_at: Duration::ZERO,
+            schedules: Vec::new(),
             refused: Vec::new(),
             unreported: Vec::new(),
             keys: Arc::new(OrderedKeys::unknown()),
@@ -133,7 +140,7 @@ impl OrderInbox {
             }
             inbox.set_bundle(bundle);
         }
-        inbox.refresh_ordered_keys();
+        inbox.refresh_desired_state();
         inbox
     }
 
@@ -278,7 +285,7 @@ impl OrderInbox {
             Err(error) => return Err(OfferError::Refused("worker's answer", error.into())),
         }
         let Some(time) = self.freshness.worker_time(node.since_boot) else { return Ok(()) };
-        self.answered_at = Some(time.now());
+        (self.answered_at, self.answer_arrived_at) = (Some(time.now()), node.since_boot);
         Ok(self.apply_worker_time(state, time.now(), node.now)?)
     }
 
@@ -403,8 +410,20 @@ impl OrderInbox {
         let policy = self.read_policy();
         let Some(record) = &self.record else { return Clearance::Later };
         let Ok(checker) = self.check_context(record, &policy, hostname, since_boot) else { return Clearance::Later };
-        let Some(signed) = record.open_job_order(order) else { return Clearance::Later };
-        match signed.verify(&checker) {
+        let head = record.open_job_order(order).and_then(|job| OrderHead::parse(&job.head_json).ok());
+        let run = head.filter(|head| head.schedule().is_some());
+        let checked = match (record.authority_of_job(order), &run) {
+            (None, None) => return Clearance::Later,
+            (_, Some(run)) if self.follows_unfinished_run(run) => {
+                return Clearance::Withdrawn("the last run of its schedule was still going on".to_owned());
+            }
+            (None, Some(_)) => Err(OrderRefusal::NotScheduled),
+            (Some(schedule), Some(run)) => {
+                self.recheck_run(order, run, since_boot).and_then(|()| schedule.verify(&checker))
+            }
+            (Some(signed), None) => signed.verify(&checker),
+        };
+        match checked {
             // The memory is checked last, and has covered this order since it was queued.
             Ok(_) | Err(OrderRefusal::AlreadyDone | OrderRefusal::AlreadyInForce | OrderRefusal::BeforeMemory(_)) => {
                 Clearance::Granted
@@ -415,6 +434,9 @@ impl OrderInbox {
                 | OrderRefusal::BundleBehind { .. }
                 | OrderRefusal::RosterBehind { .. },
             ) => Clearance::Later,
+            Err(OrderRefusal::Expired { not_after, .. }) if run.is_some() => Clearance::Withdrawn(format!(
+                "its window ended at {not_after}, while it waited for another job or for the worker"
+            )),
             Err(OrderRefusal::Expired { not_after, .. }) => {
                 Clearance::Withdrawn(format!("the order expired at {not_after}, while it was queued"))
             }
@@ -441,11 +463,11 @@ impl OrderInbox {
         self.record.as_ref().is_some_and(OrderRecord::is_job_queue_full)
     }
 
-    /// Returns whether jobs are queued while the worker time is unknown.
+    /// Returns whether jobs are queued while the worker time is unknown, or a schedule waits for a new one.
     #[must_use]
     pub fn jobs_need_worker_time(&self, since_boot: Duration) -> bool {
-        self.freshness.worker_time(since_boot).is_none()
-            && self.record.as_ref().is_some_and(|record| !record.open_job_orders().is_empty())
+        let has_jobs = self.record.as_ref().is_some_and(|record| !record.open_job_orders().is_empty());
+        (has_jobs && self.freshness.worker_time(since_boot).is_none()) || self.has_unconfirmed_schedule()
     }
 
     /// Returns whether an order has a new outcome since the last call. If so, the next heartbeat is sent immediately.
@@ -461,6 +483,9 @@ impl OrderInbox {
         node: NodeContext<'_>,
     ) -> Result<OrderRecord, RefusedOrder> {
         debug_assert!(!crate::host::build::has_test_fault("panic-on-order"));
+        if let Some(run) = OrderHead::parse(&signed.head_json).ok().filter(|head| head.schedule().is_some()) {
+            return self.with_released_run(signed.id(), &run, node).map_err(|why| RefusedOrder { why, next: None });
+        }
         let policy = self.read_policy();
         let lost = OrderRecord::lost();
         let record = self.record.as_ref().unwrap_or(&lost);
@@ -469,7 +494,13 @@ impl OrderInbox {
         let checker = self.check_context(record, &policy, node.hostname, node.since_boot)?;
         let checker = CheckContext { aliases: &aliases, ..checker };
         match signed.verify(&checker) {
-            Ok(verified) => record.with_order(signed, verified, |body| orders::plan(body, &node), node.now),
+            Ok(verified) => {
+                let mut next = record.with_order(signed, verified, |body| orders::plan(body, &node), node.now)?;
+                if let (Some(Body::Schedule(schedule)), Some(time)) = (verified_body(signed), checker.time) {
+                    next.clamp_last_run(&schedule.name, time.now().plus(ROUNDING));
+                }
+                Ok(next)
+            }
             Err(refusal) => {
                 let Some(memory) = signed.memory_with_refusal(&checker, &refusal) else { return Err(refusal.into()) };
                 let next = record.with_memory(memory)?;
@@ -525,7 +556,7 @@ impl OrderInbox {
         write(&next, state)?;
         self.record = Some(next);
         self.is_record_unsaved = false;
-        self.refresh_ordered_keys();
+        self.refresh_desired_state();
         Ok(())
     }
 
@@ -533,8 +564,14 @@ impl OrderInbox {
         crate::release::may_write_orders_format(&self.root, record.format())
     }
 
-    fn refresh_ordered_keys(&mut self) {
-        let keys = self.record.as_ref().map_or_else(OrderedKeys::unknown, |record| orders::desired_state(record).keys);
+    fn refresh_desired_state(&mut self) {
+        let unknown = || DesiredState { keys: OrderedKeys::unknown(), schedules: Vec::new() };
+        let DesiredState { keys, schedules } = self.record.as_ref().map_or_else(unknown, orders::desired_state);
+        if schedules.iter().any(|new| self.schedules.iter().all(|known| known.id != new.id)) {
+            // Only an answer from after this moment says whether the worker has it.
+            self.freshness.restart_request();
+        }
+        self.schedules = schedules;
         if *self.keys != keys {
             self.keys = Arc::new(keys);
         }

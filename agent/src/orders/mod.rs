@@ -20,6 +20,7 @@ mod remove_identity;
 mod rename;
 mod restart;
 mod restart_service;
+mod schedule;
 mod ssh_key;
 mod stack;
 mod update_agent;
@@ -81,7 +82,7 @@ macro_rules! executors {
 }
 
 executors! {
-    SshKey CloneDecision RemoveIdentity Rename ExecStop Cancel;
+    SshKey CloneDecision RemoveIdentity Rename ExecStop Cancel Schedule;
     jobs Exec Restart RestartService InstallUpdates UpdateAgent InstallRuntime Stack DeleteStackData;
     elsewhere Admit ReleaseLapse JoinToken Label Dismiss
 }
@@ -90,7 +91,7 @@ executors! {
 /// unchanged.
 #[must_use]
 pub fn desired_state(record: &OrderRecord) -> DesiredState {
-    let mut all = DesiredState { keys: crate::keys::OrderedKeys::none() };
+    let mut all = DesiredState { keys: crate::keys::OrderedKeys::none(), schedules: Vec::new() };
     all.keys.is_partial = record.was_previous_record_lost();
     let orders = record.state_orders();
     for change in record.replay_memory().state_log().changes() {
@@ -102,7 +103,7 @@ pub fn desired_state(record: &OrderRecord) -> DesiredState {
             add_to_desired_state(body, &StateInForce { change, order }, &mut all);
         } else {
             tracing::error!("order {} in orders.json is damaged; sign it again", change.order_id.verification_code());
-            all.keys.is_partial = true;
+            all.keys.is_partial |= change.kind != OrderKind::Schedule;
         }
     }
     all

@@ -12,12 +12,16 @@ use lucia_daemon::failure::Failure;
 use lucia_proto::base::bounded::Version;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::json;
-use lucia_proto::base::limits::{JSON_DEPTH_MAX, NODE_ORDERS_MAX, ORDER_LIFETIME_MAX, OUTCOMES_MAX, REVOCATIONS_MAX};
+use lucia_proto::base::limits::{
+    JSON_DEPTH_MAX, NODE_ORDERS_MAX, ORDER_LIFETIME_MAX, OUTCOMES_MAX, REVOCATIONS_MAX, SCHEDULE_WINDOW,
+};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::exchange::NodeOutcome;
 use lucia_proto::orders::{
-    Body, Decision, OrderCode, OrderHead, OrderId, OrderKind, OrderMemory, OrderRefusal, SignedOrder, VerifiedOrder,
+    Body, Decision, Draft, OrderCode, OrderHead, OrderId, OrderKind, OrderMemory, OrderRefusal, SignedOrder,
+    VerifiedOrder,
 };
+use lucia_proto::owners::schedules::ScheduleName;
 use serde::{Deserialize, Serialize};
 
 use super::execute::{OrderError, OrderPlan, Shutdown};
@@ -107,6 +111,9 @@ pub struct OrderRecord {
     jobs: Vec<SignedOrder>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     stops: Vec<ScriptStop>,
+    /// The time of each schedule's last run that was queued.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    last_runs: BTreeMap<ScheduleName, UnixTime>,
     /// Outcomes of executed orders that have not been reported yet.
     #[serde(rename = "untold")]
     unreported: Vec<NodeOutcome>,
@@ -215,6 +222,7 @@ impl OrderRecord {
             once: Vec::new(),
             jobs: Vec::new(),
             stops: Vec::new(),
+            last_runs: BTreeMap::new(),
             unreported: Vec::new(),
             done: Vec::new(),
         }
@@ -319,13 +327,69 @@ impl OrderRecord {
         }
         let loses_to_later_grant =
             change.as_ref().is_some_and(|change| next.memory.state_log().loses_to_later_grant(change));
-        next.unreported.retain(|outcome| outcome.order_id != order.id());
-        next.unreported
-            .push(NodeOutcome { order_id: order.id(), refused: loses_to_later_grant.then_some(OrderCode::LaterGrant) });
-        keep_last(&mut next.unreported, OUTCOMES_MAX);
-        next.done.push(ExecutedOrder { order_id: order.id(), kind: order.head().kind, at });
-        keep_last(&mut next.done, ORDERS_SHOWN);
+        let executed = ExecutedOrder { order_id: order.id(), kind: order.head().kind, at };
+        next.note_executed(executed, loses_to_later_grant.then_some(OrderCode::LaterGrant));
         Ok(if order.body().is_revocation() { next } else { next.require_within_size_limit()? })
+    }
+
+    fn note_executed(&mut self, executed: ExecutedOrder, refused: Option<OrderCode>) {
+        self.unreported.retain(|outcome| outcome.order_id != executed.order_id);
+        self.unreported.push(NodeOutcome { order_id: executed.order_id, refused });
+        keep_last(&mut self.unreported, OUTCOMES_MAX);
+        self.done.push(executed);
+        keep_last(&mut self.done, ORDERS_SHOWN);
+    }
+
+    /// Returns whether this run of a schedule, or a later one, was ever queued.
+    #[must_use]
+    pub fn has_run(&self, schedule: &ScheduleName, due: UnixTime) -> bool {
+        self.last_runs.get(schedule).is_some_and(|last| *last >= due)
+    }
+
+    /// Returns the record that has queued a run, which this node has derived from one of its schedules.
+    ///
+    /// # Errors
+    /// If there is no room for it, or this instance is ending.
+    pub fn with_run(&self, Draft { head_json, body }: Draft, at: UnixTime) -> Result<Self, OrderError> {
+        let head = OrderHead::parse(&head_json).map_err(OrderRefusal::Malformed)?;
+        let schedule = head.schedule().filter(|_| self.once.is_empty()).ok_or(OrderRefusal::NotScheduled)?;
+        if self.is_job_queue_full() {
+            return Err(OrderError::QueueFull);
+        }
+        let (mut next, run) = (self.clone(), SignedOrder { head_json, body, signatures: Vec::new() });
+        next.last_runs.retain(|name, last| {
+            self.schedule_order(name).is_some() || last.plus(*SCHEDULE_WINDOW.end()) >= head.issued_at
+        });
+        next.last_runs.insert(schedule.clone(), head.issued_at);
+        next.note_executed(ExecutedOrder { order_id: run.id(), kind: head.kind, at }, None);
+        next.jobs.push(run);
+        Ok(next.require_within_size_limit()?)
+    }
+
+    /// Forgets that a schedule has run after `now`, as it did if the worker's clock was once far ahead.
+    pub fn clamp_last_run(&mut self, schedule: &ScheduleName, now: UnixTime) {
+        self.last_runs.get_mut(schedule).into_iter().for_each(|last| *last = now.min(*last));
+    }
+
+    fn schedule_order(&self, name: &ScheduleName) -> Option<OrderId> {
+        let in_force = self.memory.state_log().changes().iter().filter(|change| !change.is_revocation);
+        let mut schedules = in_force.filter(|change| change.kind == OrderKind::Schedule);
+        Some(schedules.find(|change| change.subject.name.as_str() == name.as_str())?.order_id)
+    }
+
+    /// Returns the order whose signatures allow an open job: its own or, for a run, its schedule's.
+    #[must_use]
+    pub fn authority_of_job(&self, id: OrderId) -> Option<&SignedOrder> {
+        let job = self.open_job_order(id)?;
+        let Some(name) = OrderHead::parse(&job.head_json).ok()?.schedule().cloned() else { return Some(job) };
+        let schedule = self.schedule_order(&name)?;
+        self.states.iter().find(|order| order.id() == schedule)
+    }
+
+    /// Ends the states that these orders set.
+    pub fn end_states(&mut self, orders: &[OrderId]) {
+        self.memory.state_log_mut().end(orders);
+        self.drop_unused_state_orders();
     }
 
     fn drop_unused_state_orders(&mut self) {
@@ -488,14 +552,20 @@ impl OrderRecord {
 /// # Errors
 /// If the job is no longer queued.
 pub fn issue_time(state: &StateDir, order: OrderId) -> Result<UnixTime, Failure> {
-    Ok(OrderHead::parse(&queued_order(state, order)?.head_json)?.issued_at)
+    Ok(queued_head(state, order)?.issued_at)
 }
 
-pub(super) fn queued_order(state: &StateDir, order: OrderId) -> Result<SignedOrder, Failure> {
-    let LoadedRecord::Found(record) = OrderRecord::load(state) else {
-        return Err(Failure::new("cannot read orders.json"));
-    };
-    record.open_job_order(order).cloned().ok_or_else(|| Failure::new("its order is no longer queued"))
+pub(super) fn queued_head(state: &StateDir, order: OrderId) -> Result<OrderHead, Failure> {
+    let record = load_for_job(state)?;
+    let job = record.open_job_order(order).ok_or_else(|| Failure::new("its order is no longer queued"))?;
+    Ok(OrderHead::parse(&job.head_json)?)
+}
+
+pub(super) fn load_for_job(state: &StateDir) -> Result<Box<OrderRecord>, Failure> {
+    match OrderRecord::load(state) {
+        LoadedRecord::Found(record) => Ok(record),
+        LoadedRecord::Missing | LoadedRecord::Broken => Err(Failure::new("cannot read orders.json")),
+    }
 }
 
 /// Returns an order's body, if it matches the one that was signed.

@@ -24,7 +24,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::job::download::download;
 use super::job::process::{JobProcess, RunAsJob};
 use super::job::signers::require_still_ordered;
-use super::record::{LoadedRecord, OrderRecord, issue_time, verified_body};
+use super::record::{issue_time, load_for_job, verified_body};
 use crate::host::error_chain;
 use crate::host::root::Root;
 use crate::host::state::StateDir;
@@ -192,9 +192,7 @@ fn has_accepted(
     name: &StackName,
     is_wanted: impl Fn(bool, &OrderHead, &StackOrder) -> bool,
 ) -> Result<bool, Failure> {
-    let LoadedRecord::Found(record) = OrderRecord::load(state) else {
-        return Err(Failure::new("cannot read orders.json"));
-    };
+    let record = load_for_job(state)?;
     Ok(record.state_orders().into_iter().any(|(id, signed)| {
         match (OrderHead::parse(&signed.head_json), verified_body(signed)) {
             (Ok(head), Some(Body::Stack(body))) => {
@@ -277,6 +275,11 @@ impl StackJob<'_> {
                 stack.deploy(order, deploy.sha256, &files, self.options_of(deploy), self.commit()).await
             }
             StackAction::Check(_) => Err(Failure::new("a check changes no stack")),
+            // Only the run of a schedule finds a stop in force, since an owner's update overrides it.
+            StackAction::Update { .. } if self.was_stop_delivered_first() => {
+                self.process.append_output_line("The stack is stopped, so it was not updated.");
+                stack.leave_unchanged(order)
+            }
             &StackAction::Update { roll_back } => {
                 require_still_ordered(self.process, &self.state, OrderKind::Stack).await?;
                 let before = stack.current_images();

@@ -68,7 +68,7 @@ const HEADINGS: [(&str, &[&str]); 4] = [
             "stack",
         ],
     ),
-    ("Orders", &["sign", "orders"]),
+    ("Orders", &["sign", "orders", "schedules"]),
     ("Site", &["machines", "join-token", "keys", "audit", "status"]),
     ("Your account", &["login", "lock", "account"]),
 ];

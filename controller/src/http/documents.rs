@@ -31,8 +31,8 @@ use crate::page::{
     AUDIT_LIST, AccountPage, AddServerPage, AlertsPage, AuditPage, CsvChunk, CurrentUser, DraftingContext,
     JobCandidate, JobFacts, JoinTokensPage, KeysPage, ListFilter, LogsPage, MachinePage, ORDER_LIST, OrderFacts,
     OrderPage, OrderSearch, OrdersPage, OwnersPage, PAGE_LINES, PageContext, RemovedPage, RestartPage, RunPage,
-    ScriptHeadlines, ScriptsPage, ServerFacts, ServerHistory, ServerPage, ServerQuery, ServerRecord, ServersPage,
-    SignInPage, StackOrderLine, StacksPage, UpdatesPage, acts_to_csv_chunk, render,
+    SchedulesPage, ScriptHeadlines, ScriptsPage, ServerFacts, ServerHistory, ServerPage, ServerQuery, ServerRecord,
+    ServersPage, SignInPage, StackOrderLine, StacksPage, UpdatesPage, acts_to_csv_chunk, render,
 };
 use crate::parts::{ActRange, Parts, Requester, SessionUser};
 use crate::refusal::{Refusal, error_chain};
@@ -302,6 +302,10 @@ impl PageRequest {
                 let readers = Vec::from_iter(keys.map(|(_, reader)| Base64PublicKey(reader.key().clone())));
                 render(&StacksPage::new(frame("Stacks"), &all_node_stacks(parts), &stack_orders(parts), &readers))
             }
+            Page::Schedules => render(&SchedulesPage {
+                frame: frame("Schedules"),
+                schedules: &parts.orders.schedules_view().schedules,
+            }),
             Page::Logs => render(&LogsPage { frame: frame("Logs"), nodes: &parts.list_nodes().nodes }),
             Page::Keys => {
                 render(&KeysPage::new(frame("SSH keys"), &all_node_states(parts)).with_labels(parts.labels.all()))

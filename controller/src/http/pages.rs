@@ -45,6 +45,7 @@ pages! {
     Alerts "/alerts" SignedIn;
     Updates "/updates" SignedIn;
     Stacks "/stacks" SignedIn;
+    Schedules "/schedules" SignedIn;
     Logs "/logs" SignedIn;
     Keys "/keys" SignedIn;
     Owners "/owners" SignedIn;

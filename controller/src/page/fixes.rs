@@ -39,6 +39,7 @@ pub(super) fn fix_button(finding: &Finding, node: &NodeId) -> Option<FixButton> 
             link("Read its log", &format!("/logs#node={node}&source=lucia-node-agent.service"))
         }
         Finding::State(..) => link("Review SSH keys", "/keys"),
+        Finding::FailedRun(_) => link("Show schedules", "/schedules"),
         Finding::Stack(..) => link("Show stacks", "/stacks"),
         _ => return None,
     })

@@ -18,6 +18,7 @@ const GROUPS: [(&str, &[Link]); 3] = [
         "Changes",
         &[
             ("/scripts", "Scripts", "M4 6l6 6-6 6M13 19h7"),
+            ("/schedules", "Schedules", "M4 5h16v16H4zM4 10h16M8 3v4M16 3v4"),
             ("/orders", "Orders", "M5 3h14v18H5zM9 12l2 2 4-4"),
             ("/audit", "Audit", "M12 3a9 9 0 1 0 .01 0M12 7v5l3 2"),
         ],

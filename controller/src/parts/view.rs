@@ -4,8 +4,8 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use lucia_people::api::alerts::findings::{
-    AlertFinding, FAILURE_SHOWN_FOR, diagnosis_findings, failed_jobs_by_node, notices, site_findings,
-    undetermined_kinds,
+    AlertFinding, FAILURE_SHOWN_FOR, diagnosis_findings, failed_jobs_by_node, notices, schedule_findings,
+    site_findings, undetermined_kinds,
 };
 use lucia_people::api::alerts::kinds::AlertKind;
 use lucia_people::api::alerts::{AlertNode, AlertsView, UnsentAlert};
@@ -199,7 +199,10 @@ impl Parts {
     /// Returns the findings that become alerts, so that the connector and Prometheus agree. Blocks on the disk.
     pub fn fleet_readings(&self) -> FleetReadings {
         let now = self.clock.now();
-        let drafts = self.orders.list_matching(|_, head| now.since(head.issued_at) < FAILURE_SHOWN_FOR);
+        // A run is part of its schedule's alert.
+        let drafts = self
+            .orders
+            .list_matching(|_, head| head.schedule().is_none() && now.since(head.issued_at) < FAILURE_SHOWN_FOR);
         let failed = failed_jobs_by_node(&drafts, now);
         let node = |row: ServerRow| {
             let (line, updates) = (&row.line, row.software.as_ref().map(|software| &software.updates));
@@ -234,7 +237,11 @@ impl Parts {
         let (_, failover) = self.failover.view_and_findings();
         let maintenance = self.maintenance.view().map(|view| view.findings(now)).unwrap_or_default();
         // The list is cut at a limit, and strangers can add waiting machines.
-        let site = failover.into_iter().chain(maintenance).chain(site_findings(&self.onboarding_view(), &drafts));
+        let site = failover
+            .into_iter()
+            .chain(maintenance)
+            .chain(schedule_findings(&self.orders.schedules_view()))
+            .chain(site_findings(&self.onboarding_view(), &drafts));
         FleetReadings { site_findings: site.collect(), nodes: self.server_rows().into_iter().map(node).collect() }
     }
 }

@@ -59,12 +59,16 @@ pub(crate) struct OrderRow {
     /// The nodes on which its job has started or ended.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) jobs: BTreeMap<NodeId, NodeJob>,
-    /// For a state order, what each node last reported about it. This outlasts the state, the report and the node.
+    /// For a state order, what each node last reported about it. This outlasts the state, the report and the node. For
+    /// the run of a schedule, why a node has missed it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) verdicts: BTreeMap<NodeId, StateVerdict>,
     /// Its rollout, if it is a wave.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) wave: Option<WaveRow>,
+    /// For a schedule with labels, the nodes that it goes to although it does not name them.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) added_nodes: BTreeSet<NodeId>,
 }
 
 /// Nodes that the reason of a waiting or stopped wave names; the others are counted.
@@ -194,6 +198,7 @@ impl OrderRow {
             jobs: BTreeMap::new(),
             verdicts: BTreeMap::new(),
             wave: None,
+            added_nodes: BTreeSet::new(),
         }
     }
 

@@ -21,6 +21,7 @@ pub mod read_only;
 pub mod records;
 pub mod restore;
 pub mod runtime;
+pub mod schedules;
 #[cfg(feature = "test-support")]
 mod schemas;
 pub mod scripts;

@@ -19,6 +19,7 @@ use crate::api::host_api::{NodeLine, NodeOrderStatus, NodeView, PendingRemoval, 
 use crate::api::order_state::NodeStage;
 use crate::api::owner_api::DraftLine;
 use crate::api::records::NodeRecord;
+use crate::api::schedules::FailedRun;
 use crate::api::stacks::StackProblem;
 use crate::api::states::StateLine;
 use crate::api::thresholds::Thresholds;
@@ -106,6 +107,8 @@ pub enum Finding {
     StatesUnknown(String),
     /// One of its stacks needs attention.
     Stack(Hostname, Box<StackProblem>),
+    /// Its last run of a schedule did not succeed.
+    FailedRun(Box<FailedRun>),
     /// Its last update check failed for this reason, such as a half-configured dpkg.
     UpdateCheckFailed(Hostname, Option<String>),
     /// An installation of updates is stuck. The node's text names the package, the process and the fix.
@@ -231,6 +234,7 @@ impl fmt::Display for Finding {
             Self::Unprovisioned(why) => write!(f, "it got no Choria credentials when it last asked: {why}"),
             Self::State(name, line) => f.write_str(&line.describe_difference(name)),
             Self::Stack(name, problem) => f.write_str(&problem.describe(name)),
+            Self::FailedRun(run) => f.write_str(&run.describe()),
             Self::StatesUnknown(why) => {
                 write!(
                     f,
@@ -283,6 +287,7 @@ impl Finding {
             Self::Unprovisioned(_) => "Choria credentials not renewed".to_owned(),
             Self::State(_, line) => line.summarize_difference(),
             Self::Stack(_, problem) => problem.summary(),
+            Self::FailedRun(run) => run.summary(),
             Self::StatesUnknown(_) => "SSH keys unknown".to_owned(),
             Self::SystemdUnreachable => "systemd unreachable".to_owned(),
             Self::Fault(_, fault) => fault.summary(),
@@ -525,6 +530,7 @@ impl Diagnosis {
             let finding = |line: &StateLine| Finding::State(node.hostname.clone(), Box::new(line.clone()));
             found.extend(status.differences.iter().map(finding));
             found.extend(status.states_problem.iter().map(|why| Finding::StatesUnknown(escape(why.as_str()))));
+            found.extend(status.failed_runs.iter().cloned().map(Box::new).map(Finding::FailedRun));
             // What an offline node last said about its containers may no longer be true.
             let stacks = status.stack_problems.iter().filter(|_| node.state == Liveness::Online).cloned();
             found.extend(stacks.map(|problem| Finding::Stack(node.hostname.clone(), Box::new(problem))));

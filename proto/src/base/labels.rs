@@ -1,4 +1,4 @@
-//! Labels help people choose nodes. Owners sign them, and the register has them. An order still names each node.
+//! Labels help people choose nodes. Owners sign them, and the register has them. Only a schedule covers nodes that it does not name.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -61,6 +61,12 @@ impl Labels {
     #[must_use]
     pub fn is_unset(&self) -> bool {
         self.0.is_empty()
+    }
+
+    /// Returns whether they include all of `wanted`.
+    #[must_use]
+    pub fn includes(&self, wanted: &Self) -> bool {
+        wanted.iter().all(|(key, value)| self.get(key) == Some(value))
     }
 
     /// Returns the SHA-256 of their text, by which a node notices that they have changed.

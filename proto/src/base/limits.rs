@@ -296,7 +296,14 @@ pub const PENDING_ORDERS_LISTED_MAX: usize = 8;
 /// accepted.
 pub const FRESHNESS_MAX: Duration = Duration::from_secs(24 * 3600);
 /// Size of a worker time payload and of its file: protects the node and the worker.
-pub const FRESHNESS_FILE_MAX: usize = 8192;
+pub const FRESHNESS_FILE_MAX: usize = 32 * 1024;
+/// Schedules in a fleet that are not canceled: each worker time lists them all.
+pub const SCHEDULES_MAX: usize = 128;
+/// How long one signature keeps a schedule running.
+pub const SCHEDULE_LIFETIME_MAX: Duration = Duration::from_secs((5 * 365 + 2) * 86_400);
+/// How long after its time a run may still start. Windows never overlap, even on a day that daylight saving shortens.
+pub const SCHEDULE_WINDOW: std::ops::RangeInclusive<Duration> =
+    Duration::from_secs(60)..=Duration::from_secs(12 * 3600);
 /// Order outcomes per heartbeat: bounds the report. The rest follow in the next one.
 pub const OUTCOMES_MAX: usize = 8;
 /// How long an owner application stays pending on the worker's host.

@@ -72,6 +72,8 @@ order_kinds! {
     Dismiss = "dismiss";
     /// Nodes refuse a state order that they have not accepted yet.
     Cancel = "cancel";
+    /// Nodes repeat a job at signed times, or stop doing so.
+    Schedule = "schedule";
 }
 
 checked_text! {

@@ -114,13 +114,16 @@ impl SignedOrder {
         Some(memory)
     }
 
-    /// Returns the stricter rule of both policies. No policy stops a one-time revocation.
+    /// Returns the stricter rule of both policies. No policy stops a revocation.
     fn required_rule(&self, head: &OrderHead, policy: &OrderPolicy, roster: &VerifiedRoster) -> Rule {
-        match (!head.kind.is_state()).then(|| self.verified_body(head)) {
-            Some(Ok(body)) => body.rule_under(policy).max(body.rule_under(roster.policy())),
+        match self.verified_body(head) {
+            // An undated order that empties an account must not pass for a revocation.
+            Ok(body) if !matches!(head.terms, Terms::Revision { .. }) => {
+                body.rule_under(policy).max(body.rule_under(roster.policy()))
+            }
             // Its body is damaged, which the later checks say.
-            None if OrderKind::with_rules().all(|kind| kind != head.kind) => Rule::Allow,
-            Some(Err(_)) | None => policy.stricter_rule(roster.policy(), head.kind),
+            Err(_) if head.kind.is_state() && OrderKind::with_rules().all(|kind| kind != head.kind) => Rule::Allow,
+            Ok(_) | Err(_) => policy.stricter_rule(roster.policy(), head.kind),
         }
     }
 
@@ -159,7 +162,8 @@ impl SignedOrder {
         if head.fleet != *context.fleet {
             return Err(OrderRefusal::OtherFleet(head.fleet));
         }
-        if !head.nodes.contains(context.node) {
+        if !head.nodes.contains(context.node) && !self.verified_body(head).is_ok_and(|body| body.covers_labeled_nodes())
+        {
             return Err(OrderRefusal::NotNamed(context.node.clone()));
         }
         self.check_signers(head, signers, context.roster)?;
@@ -297,6 +301,7 @@ fn check_validity_period(head: &OrderHead, now: UnixTime) -> Result<(), OrderRef
     }
     match head.terms {
         Terms::Once { not_after, .. } if not_after < now => Err(OrderRefusal::Expired { not_after, now }),
+        Terms::Run { .. } => Err(OrderRefusal::NotScheduled),
         Terms::Once { .. } | Terms::State | Terms::Revision { .. } => Ok(()),
     }
 }

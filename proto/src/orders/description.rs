@@ -36,6 +36,10 @@ impl OrderDescription {
             Terms::Once { not_after, nonce } => {
                 [format!("Runs once, valid from {} until {not_after}", head.issued_at), format!("Nonce {nonce}")]
             }
+            Terms::Run { schedule, not_after, part } => [
+                format!("A run of the schedule {schedule}, which may start from {} until {not_after}", head.issued_at),
+                format!("Part {part}"),
+            ],
             Terms::State => {
                 [format!("Dated {}", head.issued_at), "In force until a later order about the same subject".to_owned()]
             }

@@ -13,6 +13,7 @@ use crate::base::names::is_identifier;
 use crate::base::time::UnixTime;
 use crate::checked_text;
 use crate::owners::owner::OwnerId;
+use crate::owners::schedules::ScheduleName;
 
 /// First line of the text that an owner key signs, so that no other signature by that key is valid for an order.
 pub const ORDER_TAG: &str = "lucia-intent-v1\n";
@@ -35,6 +36,15 @@ pub enum Terms {
     },
     /// Sets or revokes a state. Of two orders about one subject, the one with the later `issuedAt` wins.
     State,
+    /// One run of a schedule, which is due at `issuedAt`. Nobody signs it; see [`Schedule`](super::Schedule).
+    Run {
+        /// The schedule.
+        schedule: ScheduleName,
+        /// The last second of its window.
+        not_after: UnixTime,
+        /// Tells apart the orders of one run.
+        part: Nonce,
+    },
     /// Sets a state the way version 0.3 did. Only stored orders have it.
     Revision {
         /// The subject of the state.
@@ -69,6 +79,8 @@ pub struct OrderHead {
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct OrderHeadWire {
+    /// First, because [`OrderId`](super::OrderId) tells a run by it.
+    run: Option<ScheduleName>,
     kind: OrderKind,
     fleet: Digest,
     owner: OwnerId,
@@ -94,14 +106,19 @@ impl TryFrom<OrderHeadWire> for OrderHead {
             "nodes",
             "must be in ascending order, without duplicates",
         )?;
-        let terms = match (wire.not_after, wire.nonce, wire.subject, wire.revision) {
-            (Some(not_after), Some(nonce), None, None) if !kind.is_state() => {
-                let in_time = not_after > issued_at && not_after.since(issued_at) <= ORDER_LIFETIME_MAX;
-                ensure(in_time, "notAfter", "must be after issuedAt, by at most 24 h")?;
-                Terms::Once { not_after, nonce }
+        let in_time = |not_after: UnixTime| {
+            let is_in_time = not_after > issued_at && not_after.since(issued_at) <= ORDER_LIFETIME_MAX;
+            ensure(is_in_time, "notAfter", "must be after issuedAt, by at most 24 h").map(|()| not_after)
+        };
+        let terms = match (wire.run, wire.not_after, wire.nonce, wire.subject, wire.revision) {
+            (None, Some(not_after), Some(nonce), None, None) if !kind.is_state() => {
+                Terms::Once { not_after: in_time(not_after)?, nonce }
             }
-            (None, None, None, None) if kind.is_state() => Terms::State,
-            (None, None, Some(subject), Some(revision)) if kind.is_state() => {
+            (Some(schedule), Some(not_after), Some(part), None, None) if kind.is_job() => {
+                Terms::Run { schedule, not_after: in_time(not_after)?, part }
+            }
+            (None, None, None, None, None) if kind.is_state() => Terms::State,
+            (None, None, None, Some(subject), Some(revision)) if kind.is_state() => {
                 ensure(revision != 0, "revision", "over 0")?;
                 Terms::Revision { subject, revision }
             }
@@ -116,12 +133,13 @@ impl TryFrom<OrderHeadWire> for OrderHead {
 impl From<OrderHead> for OrderHeadWire {
     fn from(head: OrderHead) -> Self {
         let OrderHead { kind, fleet, owner, nodes, body_sha256, issued_at, terms } = head;
-        let (not_after, nonce, subject, revision) = match terms {
-            Terms::Once { not_after, nonce } => (Some(not_after), Some(nonce), None, None),
-            Terms::State => (None, None, None, None),
-            Terms::Revision { subject, revision } => (None, None, Some(subject), Some(revision)),
+        let (run, not_after, nonce, subject, revision) = match terms {
+            Terms::Once { not_after, nonce } => (None, Some(not_after), Some(nonce), None, None),
+            Terms::Run { schedule, not_after, part } => (Some(schedule), Some(not_after), Some(part), None, None),
+            Terms::State => (None, None, None, None, None),
+            Terms::Revision { subject, revision } => (None, None, None, Some(subject), Some(revision)),
         };
-        Self { kind, fleet, owner, nodes, body_sha256, issued_at, not_after, nonce, subject, revision }
+        Self { run, kind, fleet, owner, nodes, body_sha256, issued_at, not_after, nonce, subject, revision }
     }
 }
 
@@ -130,9 +148,15 @@ impl OrderHead {
     #[must_use]
     pub const fn not_after(&self) -> Option<UnixTime> {
         match self.terms {
-            Terms::Once { not_after, .. } => Some(not_after),
+            Terms::Once { not_after, .. } | Terms::Run { not_after, .. } => Some(not_after),
             Terms::State | Terms::Revision { .. } => None,
         }
+    }
+
+    /// Returns the schedule, if this is one of its runs.
+    #[must_use]
+    pub const fn schedule(&self) -> Option<&ScheduleName> {
+        if let Terms::Run { schedule, .. } = &self.terms { Some(schedule) } else { None }
     }
 
     /// Parses the signed text.
@@ -151,7 +175,7 @@ impl OrderHead {
         ensure(body.kind() == self.kind, "kind", "must match the body")?;
         let subject = match &self.terms {
             Terms::Revision { subject, .. } => Some(subject.as_str()),
-            Terms::Once { .. } | Terms::State => None,
+            Terms::Once { .. } | Terms::Run { .. } | Terms::State => None,
         };
         body.check_head(&self.nodes, subject)
     }

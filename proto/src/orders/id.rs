@@ -11,10 +11,14 @@ use crate::pki::key::VerificationCode;
 pub struct OrderId(Digest);
 
 impl OrderId {
-    /// Returns the id of this text.
+    /// Returns the id of this text. That of a schedule's run leaves out its nodes, since a node does not know the others.
     #[must_use]
     pub fn from_head_json(head_json: &str) -> Self {
-        Self(Digest::of(head_json.as_bytes()))
+        let run = head_json.starts_with(r#"{"run":"#).then(|| {
+            let (before, nodes) = head_json.split_once(r#""nodes":["#)?;
+            Some([before, nodes.split_once(']')?.1].concat())
+        });
+        Self(Digest::of(run.flatten().as_deref().unwrap_or(head_json).as_bytes()))
     }
 
     /// Returns the code that a person types to sign the order. It depends only on the text, so the signer can compute

@@ -171,7 +171,7 @@ impl OrderMemory {
     #[must_use]
     pub fn needs_newest_format(&self) -> bool {
         self.nonces.iter().any(|used| used.at.is_some())
-            || self.log.changes().iter().any(|change| change.kind == OrderKind::Cancel)
+            || self.log.changes().iter().any(|change| matches!(change.kind, OrderKind::Cancel | OrderKind::Schedule))
     }
 
     /// Checks that the order is new, and that a state fits.
@@ -194,6 +194,7 @@ impl OrderMemory {
                 dated_change(id, head, body).map_or(Err(OrderRefusal::WholeSet), |new| self.log.check(&new))
             }
             Terms::Revision { .. } => Err(OrderRefusal::WholeSet),
+            Terms::Run { .. } => Err(OrderRefusal::NotScheduled),
         }
     }
 
@@ -226,6 +227,7 @@ impl OrderMemory {
                     order_id: None,
                 });
             }
+            Terms::Run { .. } => return Err(OrderRefusal::NotScheduled),
             Terms::State | Terms::Revision { .. } => {
                 let change = dated_change(id, &head, &body).ok_or(OrderRefusal::WholeSet)?;
                 // A revocation may be dated by any clock.

@@ -11,11 +11,14 @@
 
 pub mod exchange;
 pub mod join_tokens;
+pub mod recurrence;
 pub mod self_test;
 pub mod ssh_key;
 pub mod state;
 pub mod state_log;
 pub mod status;
+pub mod timetable;
+pub mod wave_size;
 
 mod body;
 mod check;
@@ -26,6 +29,7 @@ mod kinds;
 mod memory;
 mod passkey;
 mod refusal;
+mod runs;
 mod signed;
 #[cfg(test)]
 mod tests;
@@ -63,6 +67,7 @@ pub use kinds::rename::RenameNode;
 pub use kinds::restart::Restart;
 pub use kinds::restart_service::{BadServiceName, RestartService, ServiceName};
 pub use kinds::run_steps::{RunSteps, StepScript};
+pub use kinds::schedule::{RepeatedJob, ScheduleOrder, SchedulePlan, ScheduleStop, ScheduleWaves, ScheduledJob};
 pub use kinds::ssh_key::{
     BadPlainSshKey, GrantKey, KeySet, LabelledKey, PlainSshKey, RevokeKey, SshKeyOrder, ssh_key_subject,
 };
@@ -72,6 +77,7 @@ pub use kinds::updates::{InstallUpdates, RebootRule, UpdateScope};
 pub use memory::{Order, OrderMemory};
 pub use passkey::{Assertion, AssertionError, order_challenge as passkey_challenge, verify_assertion};
 pub use refusal::{OrderCode, OrderRefusal};
+pub use runs::Schedule;
 pub use signed::{Draft, DraftError, OrderSignature, ParsedDraft, SignedOrder};
 pub use verified::VerifiedOrder;
 
@@ -286,4 +292,51 @@ orders! {
     Label: LabelNodes;
     Dismiss: DismissNode;
     Cancel: CancelOrder;
+    Schedule: ScheduleOrder<Body>;
+}
+
+impl Body {
+    /// Returns the job of a schedule, and otherwise the body itself.
+    #[must_use]
+    pub fn work(&self) -> &Self {
+        match self {
+            Self::Schedule(ScheduleOrder { plan: Some(plan), .. }) => plan.job.body(),
+            other => other,
+        }
+    }
+
+    /// Returns whether it also applies to nodes that it does not name, if they have its labels.
+    fn covers_labeled_nodes(&self) -> bool {
+        matches!(self, Self::Schedule(ScheduleOrder { plan: Some(plan), .. }) if plan.labels.is_some())
+    }
+}
+
+impl ScheduledJob for Body {
+    fn parse_job(kind: OrderKind, text: &str) -> Option<Self> {
+        let body = kind.is_job().then(|| Self::parse(kind, text).ok())??;
+        let may_repeat = match &body {
+            Self::Stack(stack) => matches!(stack.action, StackAction::Update { .. }),
+            body => {
+                matches!(body, Self::Exec(_) | Self::Restart(_) | Self::RestartService(_) | Self::InstallUpdates(_))
+            }
+        };
+        // A run must not depend on a download from the controller.
+        (may_repeat && body.files().is_empty()).then_some(body)
+    }
+
+    fn job_kinds(&self) -> Vec<OrderKind> {
+        std::iter::once(self.kind()).chain(self.included_kinds()).collect()
+    }
+
+    fn check_job(&self, nodes: &[NodeId]) -> Result<(), OutOfBounds> {
+        self.check_head(nodes, None)
+    }
+
+    fn check_job_before_signing(&self) -> Result<(), MisleadingText> {
+        self.check_before_signing()
+    }
+
+    fn describe_job(&self, lines: &mut Vec<String>) {
+        self.describe(lines);
+    }
 }

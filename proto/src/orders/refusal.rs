@@ -271,6 +271,11 @@ pub enum OrderRefusal {
     /// It has a revision, as in version 0.3.
     #[error("the order sets all keys of an account; grant or revoke each key instead")]
     WholeSet,
+    /// It claims to be a run, and no schedule in force here has it.
+    #[error(
+        "its schedule is not in force on this node: it was paused, canceled or replaced, or does not cover the node"
+    )]
+    NotScheduled,
     /// See [`OrderCode::MemoryFull`].
     #[error("the record of past orders is full")]
     MemoryFull,
@@ -305,7 +310,7 @@ impl OrderRefusal {
             Self::AlreadyInForce => OrderCode::AlreadyInForce,
             Self::Overridden | Self::Canceled => OrderCode::Overridden,
             Self::LaterGrant => OrderCode::LaterGrant,
-            Self::WholeSet => OrderCode::NotPossible,
+            Self::WholeSet | Self::NotScheduled => OrderCode::NotPossible,
             Self::MemoryFull => OrderCode::MemoryFull,
         }
     }

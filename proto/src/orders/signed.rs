@@ -122,7 +122,11 @@ impl ParsedDraft<'_> {
     #[must_use]
     pub fn dated_change(&self) -> Option<DatedChange> {
         let id = OrderId::from_head_json(&self.draft.head_json);
-        Some(self.body.state_change()?.dated(self.head.kind, self.head.issued_at, id))
+        Some(self.body.state_change().filter(|_| self.head.schedule().is_none())?.dated(
+            self.head.kind,
+            self.head.issued_at,
+            id,
+        ))
     }
 
     /// Returns the lines that a person reads before signing, derived only from the signed bytes.

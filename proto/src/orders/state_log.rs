@@ -110,6 +110,13 @@ impl StateLog {
         }
     }
 
+    /// Ends the subjects that these orders set. Each stays as a revocation, so that its order cannot bring it back.
+    pub fn end(&mut self, orders: &[OrderId]) {
+        for change in self.changes.iter_mut().filter(|change| orders.contains(&change.order_id)) {
+            (change.is_revocation, change.expires_at) = (true, None);
+        }
+    }
+
     /// Moves revocations that are dated after `latest` back to it, so that a wrong date cannot block a subject permanently.
     /// Every order signed before those revocations arrived must be dated `latest` or earlier.
     pub fn clamp_revocation_dates(&mut self, latest: UnixTime) {

@@ -19,6 +19,7 @@ use crate::base::limits::{
     FRESHNESS_FILE_MAX, FRESHNESS_INTERVAL, FRESHNESS_MAX, FRESHNESS_QUERY_LIFETIME, JSON_DEPTH_MAX,
 };
 use crate::base::time::UnixTime;
+use crate::owners::schedules::RecordedSchedules;
 use crate::pki::bundle::VerifiedBundle;
 use crate::pki::key::PrivateKey;
 use crate::pki::signed::{SignedPayload, signed_kind};
@@ -36,7 +37,7 @@ pub struct FreshnessRequest {
     pub node_id: NodeId,
     /// Generated for this request.
     pub nonce: Nonce,
-    /// Whether the answer may have the node's labels, which an agent without that feature would refuse.
+    /// Whether the answer may have the node's labels and the schedules, which an agent without that feature would refuse.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub with_labels: bool,
 }
@@ -64,6 +65,8 @@ pub struct FreshnessAnswer {
     pub labels: Option<Labels>,
     /// For an owner: the SHA-256 of the current register's content.
     pub register: Option<Digest>,
+    /// For an owner, and a node that takes labels: the fleet's schedules.
+    pub schedules: Option<RecordedSchedules>,
 }
 
 /// Why an answer was refused.

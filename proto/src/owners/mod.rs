@@ -9,3 +9,4 @@ pub mod owner_proof;
 pub mod page_kinds;
 pub mod policy;
 pub mod roster;
+pub mod schedules;

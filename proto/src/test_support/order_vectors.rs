@@ -139,6 +139,7 @@ fn freshness_exchange(world: &OrderWorld) -> (FreshnessRequest, SignedFreshness)
         time: NOW,
         labels: None,
         register: None,
+        schedules: None,
     };
     let signed = SignedFreshness::sign(&answer, &world.ca.worker_key).unwrap();
     (FreshnessRequest { schema_version: Version, node_id, nonce, with_labels: false }, signed)

@@ -24,6 +24,7 @@ use crate::orders::{Assertion, OrderId, OrderSignature, Script, Subject};
 use crate::owners::freshness::SignedFreshness;
 use crate::owners::owner::{CredentialId, OwnerId, OwnerName};
 use crate::owners::roster::SignedRoster;
+use crate::owners::schedules::ScheduleName;
 use crate::pki::bundle::SignedBundle;
 use crate::pki::key::{Base64PublicKey, Fingerprint, VerificationCode};
 use crate::pki::sealed::{SECRET_MAX, SealedSecret};
@@ -65,6 +66,7 @@ schemas! {
     OwnerId => text("The permanent id of a member of the roster.", HEX_16, 32),
     StartId => text("One start of an agent.", HEX_16, 32),
     Subject => text("The name of an account.", "^[a-z_][a-z0-9._-]*$", 64),
+    ScheduleName => text("The name of a schedule.", "^[A-Za-z0-9][A-Za-z0-9_.-]{0,31}$", 32),
     StackName => text("The name of a stack.", "^[a-z0-9][a-z0-9_-]*$", 63),
     Base64PublicKey => text("A P-256 public key: its DER, in base64.", "^[A-Za-z0-9+/]{122}==$", 124),
     LabelKey => text("The key of a label.", "^[A-Za-z0-9][A-Za-z0-9_.-]{0,31}$", 32),

@@ -181,6 +181,7 @@ pub(super) fn body(kind: OrderKind, node: &TestNode, now: UnixTime, ssh_key: &st
         | OrderKind::Stack
         | OrderKind::DeleteStackData
         | OrderKind::JoinToken
+        | OrderKind::Schedule
         | OrderKind::UpdateAgent => Body::sample(kind, &OrderSample { hostname, key: node.key.public().clone(), now }),
     }
 }
@@ -192,6 +193,8 @@ pub(super) enum Evidence {
     Ledger(fn(&NodeRecord) -> bool),
     /// A join token with the target's key is in the worker's ledger.
     JoinToken,
+    /// The worker's ledger has a schedule.
+    Schedule,
     /// The node carries it out, not the worker.
     Elsewhere,
 }
@@ -202,6 +205,7 @@ pub(super) fn target_and_evidence(kind: OrderKind) -> (u8, Evidence) {
         OrderKind::Admit => (STRANGER, Evidence::Certificate),
         OrderKind::ReleaseLapse => (LAPSED, Evidence::Certificate),
         OrderKind::JoinToken => (STRANGER, Evidence::JoinToken),
+        OrderKind::Schedule => (LAPSED, Evidence::Schedule),
         OrderKind::CloneDecision => (COPIED, Evidence::Ledger(is_revoked)),
         OrderKind::RemoveIdentity => (LEAVING, Evidence::Ledger(is_revoked)),
         OrderKind::SshKey

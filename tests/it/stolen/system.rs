@@ -208,6 +208,7 @@ impl JailedMachine<'_> {
                         time: now,
                         labels: None,
                         register: None,
+                        schedules: None,
                     };
                     Some(SignedFreshness::sign(&answer, &mallory().key).unwrap())
                 }

@@ -87,6 +87,7 @@ impl StolenFleet {
             Evidence::Certificate => until(|| self.has_certificate(node).then_some(())).is_some(),
             Evidence::Ledger(predicate) => self.ledger_record_matches(node, predicate),
             Evidence::JoinToken => self.ledger().records().join_tokens().contains_key(&node.fingerprint),
+            Evidence::Schedule => !self.ledger().records().schedules().recorded().is_empty(),
             Evidence::Elsewhere => false,
         }
     }

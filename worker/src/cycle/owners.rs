@@ -17,6 +17,7 @@ use lucia_proto::files::owner_queue::{
 use lucia_proto::orders::{Body, OrderCode, OrderHead, OrderId, OrderSignature, SignedOrder};
 use lucia_proto::owners::freshness::{FreshnessAnswer, FreshnessRequest, SignedFreshness};
 use lucia_proto::owners::roster::VerifiedRoster;
+use lucia_proto::owners::schedules::RecordedSchedules;
 use lucia_proto::register::Removal;
 use tracing::{info, warn};
 
@@ -175,6 +176,10 @@ impl Pass<'_> {
                     self.add_ledger_entry(entry_for_change(node, change, signed))?;
                 }
                 (node.node_id.clone(), Entry::Ordered { node, by, act: OrderEffect::Note })
+            }
+            Execution::Schedule { node, change } => {
+                info!(order = %order_id, schedule = %change.name, stop = ?change.stop, "schedule recorded");
+                (node, Entry::Scheduled { by, change })
             }
             Execution::CreateJoinToken { terms, not_after } => {
                 info!(order = %order_id, token = %terms.name, uses = terms.uses, until = %not_after, "join token created");
@@ -348,6 +353,12 @@ impl Pass<'_> {
         if previous.is_some_and(|previous| previous.nonce == request.nonce) {
             return Ok(());
         }
+        // A removed node must run nothing more, even if the controller keeps the notice from it.
+        let schedules = match known {
+            Some(_) if !request.with_labels => None,
+            Some(record) if record.removal.is_some() => Some(RecordedSchedules::new()),
+            Some(_) | None => Some(self.transaction.records().schedules().recorded().clone()),
+        };
         let answer = FreshnessAnswer {
             fleet: self.identity.root.sha256(),
             node_id: request.node_id,
@@ -357,6 +368,7 @@ impl Pass<'_> {
             time: self.now,
             labels: known.filter(|_| request.with_labels).map(|record| record.labels.clone().unwrap_or_default()),
             register: (is_owner && known.is_none()).then_some(register),
+            schedules,
         };
         let answer = SignedFreshness::sign(&answer, &self.identity.worker_key)?;
         let answer = FreshnessFile { schema_version: Version, nonce: request.nonce, answer };

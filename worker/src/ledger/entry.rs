@@ -21,6 +21,8 @@ use lucia_proto::pki::endpoint_names::EndpointNames;
 use lucia_proto::pki::key::Fingerprint;
 use serde::{Deserialize, Serialize};
 
+use super::schedules::ScheduleChange;
+
 /// What a helper said when it shut a machine down.
 pub type ShutdownReason = Text<1, 256>;
 
@@ -167,6 +169,7 @@ line! {
     certified_name: Hostname,
     wipe_order: Box<SignedOrder>,
     wiped: bool,
+    schedule: ScheduleChange,
 }
 
 /// The table of entries. `member: Type as place` is one member of the line, `as optional place` is one that may be
@@ -435,6 +438,13 @@ entries! {
         /// Who signed it.
         signers: Vec<JoinTokenSigner> as token_signers,
     };
+    /// An owner's order set or stopped a schedule.
+    Scheduled {
+        /// By whom.
+        by: OrderedBy,
+        /// What it says.
+        change: ScheduleChange as schedule,
+    };
     /// A join token was revoked.
     JoinTokenRevoked {
         /// The fingerprint of its key.
@@ -607,7 +617,8 @@ impl Line {
     fn from_entry(seq: u64, at: UnixTime, entry: &Entry, prev: Digest) -> Self {
         let mut line = Self::empty(seq, at, entry.kind(), prev);
         entry.put(&mut line);
-        let is_new_kind = matches!(line.kind, Kind::MemberRemoved | Kind::AccessWithdrawn | Kind::Dismissed);
+        let is_new_kind =
+            matches!(line.kind, Kind::MemberRemoved | Kind::AccessWithdrawn | Kind::Dismissed | Kind::Scheduled);
         let has_new_member = line.labels.is_some() || line.certified_name.is_some();
         Self { schema_version: (is_new_kind || has_new_member).then_some(Version), ..line }
     }

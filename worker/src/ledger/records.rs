@@ -25,6 +25,7 @@ use super::node::NodeRecord;
 use super::people::RosterHistory;
 use super::provisioning::{AcceptedToken, Shutdown};
 use super::recent::HourlyWindow;
+use super::schedules::Schedules;
 
 /// Recent counts of rate-limited events.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -54,6 +55,7 @@ pub struct Records {
     people: RosterHistory,
     join_tokens: BTreeMap<Fingerprint, JoinTokenRecord>,
     shutdowns: BTreeMap<NodeId, Shutdown>,
+    schedules: Schedules,
     anchors: AuditAnchors,
     /// Orders that were carried out, and when.
     orders: BTreeMap<OrderId, UnixTime>,
@@ -183,6 +185,12 @@ impl Records {
     #[must_use]
     pub fn join_tokens(&self) -> &BTreeMap<Fingerprint, JoinTokenRecord> {
         &self.join_tokens
+    }
+
+    /// Returns the schedules.
+    #[must_use]
+    pub const fn schedules(&self) -> &Schedules {
+        &self.schedules
     }
 
     /// Returns the machines and nodes that the helper has shut down.
@@ -328,6 +336,10 @@ impl Records {
                     return Err("a join token is created twice");
                 }
                 self.orders.insert(*order_id, at);
+            }
+            Entry::Scheduled { by, change } => {
+                self.schedules.apply(change);
+                self.orders.insert(by.order_id, at);
             }
             Entry::JoinTokenRevoked { token, order_id } => {
                 let record = self.join_token_mut(token)?;

@@ -2,7 +2,7 @@
 
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::labels::{BadLabels, Labels};
-use lucia_proto::base::limits::JOIN_TOKENS_MAX;
+use lucia_proto::base::limits::{JOIN_TOKENS_MAX, SCHEDULES_MAX};
 use lucia_proto::base::names::{Hostname, JoinTokenName};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::{JoinTokenTerms, OrderBody, OrderHead};
@@ -13,7 +13,7 @@ use thiserror::Error;
 
 use crate::config::Config;
 use crate::decide::Refusal;
-use crate::ledger::{NodeNames, NodeRecord, OrderEffect, Records};
+use crate::ledger::{NodeNames, NodeRecord, OrderEffect, Records, ScheduleChange};
 
 /// The inputs to a decision, besides the order.
 #[derive(Clone, Copy, Debug)]
@@ -73,6 +73,9 @@ pub enum ExecuteError {
     /// The ledger has no such join token.
     #[error("the worker's ledger has no join token {0} with this key; nothing was changed")]
     UnknownToken(JoinTokenName),
+    /// A worker time has no room for another schedule.
+    #[error("the fleet has {SCHEDULES_MAX} schedules, which is the limit; cancel some")]
+    TooManySchedules,
     /// Nodes carry out this kind, not the worker.
     #[error("this kind of order is carried out by the node, not the worker")]
     NotForWorker,
@@ -94,6 +97,13 @@ pub enum Execution {
         node: NodeNames,
         /// What is not so yet.
         changes: Vec<(NodeNames, NodeChange)>,
+    },
+    /// A change to a schedule.
+    Schedule {
+        /// The order's first node.
+        node: NodeId,
+        /// What the order says.
+        change: ScheduleChange,
     },
     /// A new join token.
     CreateJoinToken {

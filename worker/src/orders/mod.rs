@@ -10,6 +10,7 @@ mod label;
 mod release_lapse;
 mod remove_identity;
 mod rename;
+mod schedule;
 pub mod store;
 #[cfg(test)]
 mod tests;
@@ -41,6 +42,7 @@ pub fn execute_order(
         Body::JoinToken(body) => body.execute(head, context, now),
         Body::Label(body) => body.execute(head, context, now),
         Body::Dismiss(body) => body.execute(head, context, now),
+        Body::Schedule(body) => body.execute(head, context, now),
         Body::SshKey(_)
         | Body::Exec(_)
         | Body::ExecStop(_)

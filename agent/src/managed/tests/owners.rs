@@ -90,6 +90,7 @@ impl FakeFleet {
             bundle_version: self.bundle_version,
             labels: self.labels.clone(),
             register: None,
+            schedules: None,
             roster_version: self.owners.roster.version(),
             time: self.owners.now.plus(passed),
         };

@@ -24,14 +24,14 @@ impl OrderInbox {
             Err(error) if !error.disk_state_unknown() => {
                 tracing::warn!("cannot save a revocation, which applies anyway: {}", crate::host::error_chain(&error));
                 (self.record, self.is_record_unsaved) = (Some(next), true);
-                self.refresh_ordered_keys();
+                self.refresh_desired_state();
                 state.remove(StateFile::Orders).map(drop)
             }
             saved => saved,
         }
     }
 
-    /// Dates a lost record, and corrects revocations from the future, with a worker time that has just arrived.
+    /// Dates a lost record, corrects revocations from the future and ends schedules, with a worker time that has just arrived.
     pub(super) fn apply_worker_time(
         &mut self,
         state: &StateDir,
@@ -44,6 +44,7 @@ impl OrderInbox {
         // One clock that is behind must not weaken a revocation.
         let latest = worker_time.max(local_time).max(next.replay_memory().worker_time_lower_bound());
         next.clamp_revocation_dates(latest.plus(ORDER_AHEAD));
+        self.end_unrecorded_schedules(&mut next);
         if self.record.as_ref() == Some(&next) { Ok(()) } else { self.persist_record(state, next) }
     }
 

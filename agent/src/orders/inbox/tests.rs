@@ -16,6 +16,7 @@ use super::*;
 use crate::host::scratch::Scratch;
 
 mod orders;
+mod runs;
 mod states;
 mod trust;
 
@@ -88,6 +89,7 @@ impl InboxFixture {
             bundle_version: BUNDLE,
             labels: None,
             register: None,
+            schedules: None,
             roster_version: self.world.roster.version(),
             time: NOW.plus(self.uptime - HOUR),
         };

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::orders::record::{issue_time, queued_order};
+use crate::orders::record::{issue_time, load_for_job, queued_head};
 use lucia_daemon::clock::{SystemClock, shortened_for_tests};
 use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_proto::base::time::Clock as _;
@@ -62,7 +62,10 @@ pub(in crate::orders) async fn require_still_ordered(
     kind: OrderKind,
 ) -> Result<(), Failure> {
     let order = process.job.order;
-    if !process.is_committed() {
+    if !process.is_committed() && queued_head(state, order)?.schedule().is_some() {
+        // A run needs no controller. The daemon has started it with a worker time of the last 24 h.
+        require_authorized(&process.root, state, order)?;
+    } else if !process.is_committed() {
         wait_for_recent_heartbeat(process, async |process| require_authorized(&process.root, state, order)).await?;
     }
     if policy::read(&process.root).rules.effective_rule(kind) == Rule::Forbid {
@@ -88,7 +91,9 @@ pub fn require_authorized(root: &Root, state: &StateDir, order: OrderId) -> Resu
         roster.reverify_with_bundle(&bundle.verify(&fleet_root)?, &fleet_root.sha256());
     }
     let unknown = || Failure::new("the node has no valid roster; run `lucia-node-agent why` on it");
-    queued_order(state, order)?
+    load_for_job(state)?
+        .authority_of_job(order)
+        .ok_or_else(|| Failure::new("its order is no longer queued, or its schedule has ended"))?
         .check_authorized_by_owners(
             Actor::Node,
             &policy::read(root).rules,

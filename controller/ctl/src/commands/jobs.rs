@@ -30,7 +30,9 @@ use crate::client::OwnerIdentity;
 use crate::orders::confirmed::Confirmations;
 use crate::orders::follow::{JobFollower, OutputForm, WaitMode};
 use crate::orders::job_targets::{JobOptions, JobTargets};
+use crate::orders::schedule::submit_or_schedule;
 use crate::orders::sign::{self, SignError};
+use crate::orders::timetable::ScheduleOptions;
 use crate::orders::{order, rollout};
 use crate::output::print_note;
 use crate::problem::{FAILED, Failure, NOT_FOUND, USAGE, problems};
@@ -85,6 +87,7 @@ Examples:
   luciactl exec --all -c uptime
   luciactl exec --label role=db --user postgres --timeout 15m --memory 4G --script vacuum
   luciactl exec --all --first 1 --then 25% migrate.sh
+  luciactl exec db-1 backup.sh --every 02:30 --name nightly-dump
 
 Exit codes:
   0  the script succeeded on every node
@@ -94,7 +97,7 @@ Exit codes:
 #[command(
     override_usage = "luciactl exec [OPTIONS] <NODES|--node NODE|--label KEY=VALUE|--all> <FILE|-c COMMAND|--script NAME>",
     mut_arg("all", |all| all.conflicts_with("node")),
-    mut_arg("raw", |raw| raw.conflicts_with_all(["all", "label", "no_wait"])),
+    mut_arg("raw", |raw| raw.conflicts_with_all(["all", "label", "no_wait", "every"])),
     mut_arg("nodes", |nodes| nodes.value_name("NODES FILE").help(
         "The nodes, separated by commas. Then the script's file, or - for standard input, of at most 1 MiB"
     ))
@@ -118,6 +121,8 @@ pub(crate) struct ExecArgs {
     memory: Option<u32>,
     #[command(flatten)]
     form: OutputForm,
+    #[command(flatten)]
+    schedule: ScheduleOptions,
 }
 
 fn parse_memory_mib(text: &str) -> Result<u32, &'static str> {
@@ -146,11 +151,11 @@ impl ExecArgs {
 pub(super) async fn exec_script(invocation: &Invocation, args: ExecArgs) -> Result<(), Failure> {
     let args = args.take_script_file_from_positionals()?;
     let session = &Session::open(invocation).await?;
-    let draft = submit_script(session, &args).await.map_err(Failure::mark_not_run)?;
+    let Some(draft) = submit_script(session, &args).await.map_err(Failure::mark_not_run)? else { return Ok(()) };
     watch_job_in_form(session, &draft, args.options.no_wait, args.form).await
 }
 
-async fn submit_script(session: &Session, args: &ExecArgs) -> Result<Draft, Failure> {
+async fn submit_script(session: &Session, args: &ExecArgs) -> Result<Option<Draft>, Failure> {
     let (me, ExecArgs { source, options, .. }) = (session.require_owner("running a script")?, args);
     let account = (args.user != "root").then(|| args.user.parse()).transpose().map_err(JobOrderError::User)?;
     let (mut interpreter, mut unconfirmed, mut warning) = (args.interpreter, None, String::new());
@@ -187,7 +192,7 @@ async fn submit_script(session: &Session, args: &ExecArgs) -> Result<Draft, Fail
         OrderScript::Inline,
     );
     let body = Exec { interpreter, script, timeout_seconds: args.timeout, memory_mib: args.memory, account };
-    let draft = submit_job(session, me, options, &Body::Exec(body), &warning).await?;
+    let draft = submit_job(session, me, options, &args.schedule, &Body::Exec(body), &warning).await?;
     if unconfirmed.is_some() {
         Confirmations::update(me, |confirmed| confirmed.scripts.extend(unconfirmed));
     }
@@ -203,6 +208,7 @@ async fn submit_script(session: &Session, args: &ExecArgs) -> Result<Draft, Fail
 Examples:
   luciactl reboot web-1
   luciactl reboot web-1,web-2 --anyway
+  luciactl reboot --label role=build --every 'Sun 04:00' --name sunday
   luciactl reboot --label role=web --then 1 --before drain.sh --check health.sh --after undrain.sh")]
 #[command(mut_group("NodeChoice", |nodes| nodes.required(true)), mut_arg("all", |all| all.conflicts_with_all(["nodes", "node"])))]
 #[command(mut_arg("nodes", single_list))]
@@ -214,6 +220,8 @@ pub(crate) struct RebootArgs {
     anyway: bool,
     #[command(flatten)]
     steps: StepOptions,
+    #[command(flatten)]
+    schedule: ScheduleOptions,
 }
 
 /// Restart a service on nodes, and wait until that is done.
@@ -239,6 +247,8 @@ pub(crate) struct RestartArgs {
     anyway: bool,
     #[command(flatten)]
     steps: StepOptions,
+    #[command(flatten)]
+    schedule: ScheduleOptions,
 }
 
 fn parse_service(text: &str) -> Result<ServiceName, String> {
@@ -253,7 +263,7 @@ fn parse_service(text: &str) -> Result<ServiceName, String> {
 
 pub(super) async fn reboot_nodes(session: &Session, args: RebootArgs) -> Result<(), Failure> {
     let (draft, old_agents) = submit_reboot(session, &args).await.map_err(Failure::mark_not_run)?;
-    watch_job(session, &draft, args.options.no_wait).await?;
+    watch_orders(session, draft.as_slice(), args.options.no_wait).await?;
     old_agents.require_none()
 }
 
@@ -262,10 +272,10 @@ fn build_reboot(args: &RebootArgs) -> Result<Restart, Failure> {
     Ok(Restart { anyway: args.anyway, steps: args.steps.to_steps()? })
 }
 
-async fn submit_reboot(session: &Session, args: &RebootArgs) -> Result<(Draft, OldAgents), Failure> {
+async fn submit_reboot(session: &Session, args: &RebootArgs) -> Result<(Option<Draft>, OldAgents), Failure> {
     let (me, order) = (session.require_owner("rebooting")?, build_reboot(args)?);
     let mut targets = JobTargets::choose(session, me, &args.options, OrderKind::Restart).await?;
-    let old_agents = if order.steps.is_default() {
+    let old_agents = if order.steps.is_default() || args.schedule.every.is_some() {
         OldAgents::default()
     } else {
         OldAgents::leave_out(session, &mut targets, "reboot it without the options for scripts and health").await?
@@ -273,27 +283,30 @@ async fn submit_reboot(session: &Session, args: &RebootArgs) -> Result<(Draft, O
     let body = Body::Restart(order);
     require_fit(&body)?;
     let warning = if targets.is_all_at_once() { "All nodes reboot at the same time." } else { "" };
-    Ok((targets.submit(session, me, &body, warning, &BTreeSet::new()).await?, old_agents))
+    Ok((submit_or_schedule(session, me, &targets, &args.schedule, &body, warning).await?, old_agents))
 }
 
 pub(super) async fn restart_service(session: &Session, args: RestartArgs) -> Result<(), Failure> {
-    let RestartArgs { options, service, anyway, steps } = args;
-    let Some(service) = service else { return reboot_nodes(session, RebootArgs { options, anyway, steps }).await };
+    let RestartArgs { options, service, anyway, steps, schedule } = args;
+    let Some(service) = service else {
+        return reboot_nodes(session, RebootArgs { options, anyway, steps, schedule }).await;
+    };
     let (me, body) = (session.require_owner("restarting")?, Body::RestartService(RestartService { service }));
-    let draft = submit_job(session, me, &options, &body, "").await.map_err(Failure::mark_not_run)?;
-    watch_job(session, &draft, options.no_wait).await
+    let draft = submit_job(session, me, &options, &schedule, &body, "").await.map_err(Failure::mark_not_run)?;
+    watch_orders(session, draft.as_slice(), options.no_wait).await
 }
 
-/// Chooses the nodes, shows the job and signs it. Returns its first order. `warning` goes above the question.
+/// Chooses the nodes, and then does as [`submit_or_schedule`].
 async fn submit_job(
     session: &Session,
     me: &OwnerIdentity,
     options: &JobOptions,
+    schedule: &ScheduleOptions,
     body: &Body,
     warning: &str,
-) -> Result<Draft, Failure> {
+) -> Result<Option<Draft>, Failure> {
     let targets = JobTargets::choose(session, me, options, body.kind()).await?;
-    targets.submit(session, me, body, warning, &BTreeSet::new()).await
+    submit_or_schedule(session, me, &targets, schedule, body, warning).await
 }
 
 /// What `--no-wait` prints.

@@ -35,6 +35,7 @@ mod passkeys;
 mod reapply;
 mod removal;
 mod rollouts;
+mod schedules;
 mod scripts;
 mod services;
 mod sessions;
@@ -84,6 +85,7 @@ verbs! {
     #[command(subcommand)] Stack(stacks::StackVerb) = session stacks::run_stack;
     Sign(orders::Sign) = at orders::run_sign;
     Orders(OrdersCommand) = at run_orders;
+    Schedules(schedules::SchedulesArgs) = session schedules::run_schedules;
     Machines(MachinesCommand) = at run_machines;
     #[command(subcommand)] JoinToken(join_tokens::JoinTokenVerb) = session join_tokens::run_join_token;
     #[command(subcommand)] Keys(keys::Keys) = session keys::run_keys;

@@ -152,6 +152,9 @@ async fn submit_retry(session: &Session, args: &RetryArgs) -> Result<Draft, Fail
     let code = sign::resolve_order_code(client, &args.code, false).await?;
     let view: DraftView = client.call(PeopleCall::Draft, &code).await?;
     let read = sign::parse_and_check_draft(&view.draft, &code, &me.fleet_digest())?;
+    if let Some(schedule) = read.head().schedule() {
+        return Err(SignError::Run(code, schedule.clone()).into());
+    }
     if !read.head().kind.can_retry() {
         return Err(RetryError::NotAJob(code).into());
     }

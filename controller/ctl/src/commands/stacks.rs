@@ -18,6 +18,7 @@ use lucia_proto::stacks::status::ComposeName;
 use self::manage::{ChangeOptions, RevisionChoice, StackChange, StackTarget, parse_service};
 use super::jobs::watch_job;
 use crate::orders::job_targets::{JobOptions, JobTargets};
+use crate::orders::timetable::ScheduleOptions;
 use crate::problem::Failure;
 use crate::select::{NodeChoice, single_list};
 use crate::session::Session;
@@ -58,13 +59,17 @@ pub(crate) enum StackVerb {
     #[command(after_help = "Example:\n  luciactl stack start shop --node web-1")]
     Start(StackTarget),
     /// Pull newer images for a stack and run them. A node rolls back unless the stack becomes healthy.
-    #[command(after_help = "Example:\n  luciactl stack update shop --first 1")]
+    #[command(
+        after_help = "Examples:\n  luciactl stack update shop --first 1\n  luciactl stack update shop --every 'Sun 04:00' --name shop-images"
+    )]
     Update {
         #[command(flatten)]
         target: StackTarget,
         /// Keep the new images even if the stack does not become healthy, as after a database migration.
         #[arg(long)]
         no_rollback: bool,
+        #[command(flatten)]
+        schedule: ScheduleOptions,
     },
     /// Undo a stack's last deploy or update. This restores files, secrets and images, but not data.
     #[command(
@@ -132,14 +137,15 @@ pub(super) async fn run_stack(session: &Session, verb: StackVerb) -> Result<(), 
         }
         StackVerb::Stop(target) => (target, StackChange::Order(StackAction::Stop)),
         StackVerb::Start(target) => (target, StackChange::Order(StackAction::Start)),
-        StackVerb::Update { target, no_rollback } => {
-            (target, StackChange::Order(StackAction::Update { roll_back: !no_rollback }))
+        StackVerb::Update { target, no_rollback, schedule } => {
+            (target, StackChange::Update { roll_back: !no_rollback, schedule })
         }
         StackVerb::Rollback { target, to, overwrite } => (target, StackChange::Rollback { to, overwrite }),
         StackVerb::Remove { target, delete_data: false } => (target, StackChange::Order(StackAction::Remove)),
         StackVerb::Remove { target, delete_data: true } => (target, StackChange::RemoveWithData),
     };
-    let first_wave = manage::submit_change(session, &target, change).await.map_err(Failure::mark_not_run)?;
+    let submitted = manage::submit_change(session, &target, change).await.map_err(Failure::mark_not_run)?;
+    let Some(first_wave) = submitted else { return Ok(()) };
     manage::watch_change(session, &target.name, &first_wave, &target.change.options).await
 }
 

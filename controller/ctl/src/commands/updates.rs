@@ -30,7 +30,9 @@ use super::jobs::watch_job;
 use crate::call_error::CallError;
 use crate::orders::follow::NOT_DONE;
 use crate::orders::job_targets::{JobOptions, JobTargets};
+use crate::orders::schedule::submit_or_schedule;
 use crate::orders::sign::resolve_order_code;
+use crate::orders::timetable::ScheduleOptions;
 use crate::output::print_note;
 use crate::output::text::{abbreviated_list, format_update_facts};
 use crate::problem::{FAILED, Failure, problems};
@@ -91,6 +93,7 @@ Examples:
   luciactl updates install --all --only openssl,'libssl*' --restart-services
   luciactl updates install --label env=prod --same-as 1a2b-3c4d-5e6f --then 25% --pause 15m
   luciactl updates install --label role=web --reboot if-needed --before drain.sh --check health.sh --after undrain.sh
+  luciactl updates install --label env=prod --security --reboot if-needed --every 'Tue 03:00' --name weekly
 
 Exit codes:
   0  it succeeded on every node
@@ -116,7 +119,7 @@ struct InstallArgs {
     #[arg(long, value_name = "PACKAGES", value_delimiter = ',')]
     exclude: Vec<Glob>,
     /// Install exactly the versions that this earlier order did. A node that cannot get them installs nothing.
-    #[arg(long, value_name = "CODE", conflicts_with_all = ["security", "latest"])]
+    #[arg(long, value_name = "CODE", conflicts_with_all = ["security", "latest", "every"])]
     same_as: Option<IdPrefix>,
     /// Sign no list of versions: each node installs whatever its sources offer when its turn comes.
     #[arg(long)]
@@ -128,12 +131,14 @@ struct InstallArgs {
     #[arg(long)]
     restart_services: bool,
     /// Show what would be installed where, and sign nothing.
-    #[arg(long)]
+    #[arg(long, conflicts_with = "every")]
     dry_run: bool,
     #[command(flatten)]
     options: JobOptions,
     #[command(flatten)]
     steps: StepOptions,
+    #[command(flatten)]
+    schedule: ScheduleOptions,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -182,7 +187,7 @@ async fn show_updates(session: &Session, args: &UpdatesArgs) -> Result<(), Failu
 
 fn format_fleet_updates(view: &UpdatesView, screen: Screen) -> String {
     if view.nodes.is_empty() {
-        return "No nodes yet. To add servers: luciactl machines approve\n".to_owned();
+        return "No nodes yet. To add servers: luciactl nodes add USER@HOST\n".to_owned();
     }
     let row = |line: &UpdatesLine| {
         let count = |count: u32, tone| {
@@ -355,11 +360,16 @@ async fn pin_versions(
     }
 }
 
-/// Returns the first wave, which a dry run does not have.
+/// Returns the first wave, which a dry run or a schedule does not have.
 async fn submit_installation(session: &Session, args: &InstallArgs) -> Result<(Option<Draft>, OldAgents), Failure> {
     let (client, me) = (&session.client, session.require_owner("installing updates")?);
     let mut order = build_installation(args)?;
     let mut targets = JobTargets::choose(session, me, &args.options, OrderKind::InstallUpdates).await?;
+    if args.schedule.every.is_some() {
+        // A schedule cannot know future versions, and waits for old agents to be updated.
+        submit_or_schedule(session, me, &targets, &args.schedule, &Body::InstallUpdates(order), "").await?;
+        return Ok((None, OldAgents::default()));
+    }
     let old_agents = if args.latest && !order.needs_patch_runs() {
         OldAgents::default()
     } else {

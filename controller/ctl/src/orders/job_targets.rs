@@ -9,10 +9,11 @@ use clap::Args;
 use lucia_people::api::host_api::NodeLine;
 use lucia_people::text::name_order::natural_sort_key;
 use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::labels::Labels;
 use lucia_proto::base::limits::ORDER_LIFETIME_MAX;
 use lucia_proto::base::text::{escape, parse_duration};
 use lucia_proto::node::liveness::Liveness;
-use lucia_proto::orders::{Body, Draft, OrderKind};
+use lucia_proto::orders::{Body, Draft, OrderKind, ScheduleWaves};
 use lucia_proto::register::Register;
 
 use crate::client::OwnerIdentity;
@@ -20,7 +21,7 @@ use crate::orders::rollout::{JobPlan, WaveOptions};
 use crate::problem::{Failure, USAGE, problems};
 use crate::roster::check_policy_allows;
 use crate::select::registered::find_registered;
-use crate::select::{NodeChoice, Selection, SelectionError};
+use crate::select::{NodeChoice, Selection, SelectionError, merge_selectors};
 use crate::session::Session;
 use crate::trust;
 use crate::trust::verified::Trust;
@@ -30,6 +31,7 @@ problems! {
     enum TargetError {
         NodeAsFile(file: String) = "", USAGE, ["{} is a node, but a script file was expected", escape(file)],
             ["To run a command, give it with -c. To run the file of that name, write ./{}", escape(file)];
+        NamesAndLabels = "", USAGE, ["--every: a schedule covers either named nodes or a label"], ["give those nodes the label too, or make two schedules"];
     }
 }
 
@@ -119,6 +121,24 @@ impl<'a> JobTargets<'a> {
 
     pub(crate) const fn ids(&self) -> &BTreeSet<NodeId> {
         &self.selection.nodes
+    }
+
+    pub(crate) const fn options(&self) -> &JobOptions {
+        self.options
+    }
+
+    /// Returns the labels that chose them, which are empty for `--all`. `None` if they were named.
+    pub(crate) fn labels(&self) -> Result<Option<Labels>, Failure> {
+        let NodeChoice { label, all, .. } = &self.options.nodes;
+        match (*all || !label.is_empty(), self.selection.typed.is_empty()) {
+            (false, _) => Ok(None),
+            (true, true) => Ok(Some(merge_selectors(label)?)),
+            (true, false) => Err(TargetError::NamesAndLabels.into()),
+        }
+    }
+
+    pub(crate) fn schedule_waves(&self) -> Option<ScheduleWaves> {
+        self.waves.to_schedule_waves()
     }
 
     /// Returns the names of some nodes, as `--node` takes them.

@@ -17,7 +17,7 @@ use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::text::{format_duration, parse_duration, pluralize};
 use lucia_proto::node::liveness::Liveness;
-use lucia_proto::orders::{Body, Draft, OrderCode, OrderKind, OrderSignature, Terms};
+use lucia_proto::orders::{Body, Draft, OrderCode, OrderKind, OrderSignature, ScheduleWaves, Terms};
 use lucia_proto::pki::key::VerificationCode;
 
 use crate::client::{Client, OwnerIdentity};
@@ -82,6 +82,28 @@ impl WaveOptions {
         if is_risky && self == Self::default() { Self { first: Some(WaveSize::Nodes(1)), ..self } } else { self }
     }
 
+    /// Returns the waves that a schedule signs, unless all nodes start together.
+    pub(crate) fn to_schedule_waves(self) -> Option<ScheduleWaves> {
+        let WaveRules { pause_seconds, stop_after, all_at_once } = self.rules();
+        let (first, then) = self.sizes();
+        (!all_at_once).then_some(ScheduleWaves { first, then, pause_seconds, stop_after })
+    }
+
+    /// Takes a schedule's waves, unless an option says otherwise.
+    pub(crate) fn default_to(&mut self, waves: Option<ScheduleWaves>) {
+        *self = match waves {
+            _ if *self != Self::default() => *self,
+            None => Self { all_at_once: true, ..Self::default() },
+            Some(ScheduleWaves { first, then, pause_seconds, stop_after }) => Self {
+                first: Some(first),
+                then: Some(then),
+                pause: Some(pause_seconds),
+                stop_after: Some(stop_after),
+                all_at_once: false,
+            },
+        };
+    }
+
     pub(crate) fn rules(self) -> WaveRules {
         WaveRules {
             pause_seconds: self.pause.unwrap_or(0),
@@ -90,11 +112,16 @@ impl WaveOptions {
         }
     }
 
-    /// Without any option there is one wave, unless one order cannot name all the nodes.
-    fn split(self, nodes: &[NodeId]) -> Result<Vec<PlannedOrder<NodeId>>, BadPlan> {
+    /// Returns the size of the first wave and of the others. Without any option there is one wave.
+    fn sizes(self) -> (WaveSize, WaveSize) {
         let all = WaveSize::Percent(100);
         let usual_first = if self.is_requested() { WaveSize::Nodes(1) } else { all };
-        plan_orders(nodes, self.first.unwrap_or(usual_first), self.then.unwrap_or(all))
+        (self.first.unwrap_or(usual_first), self.then.unwrap_or(all))
+    }
+
+    fn split(self, nodes: &[NodeId]) -> Result<Vec<PlannedOrder<NodeId>>, BadPlan> {
+        let (first, then) = self.sizes();
+        plan_orders(nodes, first, then)
     }
 }
 

@@ -134,7 +134,7 @@ fn action_lines(order: &ParsedDraft<'_>, width: Option<usize>) -> Vec<String> {
         }
     }
     // Padding could push the start of a script off the screen.
-    if let Body::Exec(exec) = order.body()
+    if let Body::Exec(exec) = order.body().work()
         && let Some(text) = exec.script.inline_text()
         && lines.len() > SHORT_SCRIPT_ROWS
     {
@@ -147,6 +147,7 @@ fn action_lines(order: &ParsedDraft<'_>, width: Option<usize>) -> Vec<String> {
 /// Whether a line only states a hash that is tied to something else on the screen. A kind that is not named here is shown
 /// whole.
 fn is_hash_line(body: &Body, line: &str) -> bool {
+    let body = body.work();
     line.ends_with(&match body {
         Body::Exec(exec) if body.files().is_empty() => exec.script.sha256().to_string(),
         Body::InstallUpdates(_) | Body::Restart(_) => return line.starts_with("Script SHA-256 "),

@@ -14,6 +14,7 @@ use lucia_proto::orders::{Body, Draft, DraftError, OrderSignature, ParsedDraft, 
 use lucia_proto::owners::owner::{KeyUse, Role};
 use lucia_proto::owners::policy::Rule;
 use lucia_proto::owners::roster::VerifiedRoster;
+use lucia_proto::owners::schedules::ScheduleName;
 use lucia_proto::pki::key::VerificationCode;
 
 use crate::client::{Client, OwnerIdentity};
@@ -47,6 +48,9 @@ problems! {
         WholeSet(code: VerificationCode) = "not_possible", FAILED,
             ["nothing was signed: order {code} sets all keys of an account, which nodes refuse"],
             ["drop it, and add each key with luciactl keys add"];
+        Run(code: VerificationCode, schedule: ScheduleName) = "not_possible", FAILED,
+            ["nothing was signed: {code} is a run of the schedule {schedule}, which needs no signature"],
+            ["to run its job now: luciactl schedules run {schedule}"];
         ShortCode = "code_needed", USAGE, ["nothing was signed: --yes requires the order's full code"],
             ["copy all 12 digits from luciactl orders, or omit --yes and read the order"];
         OtherDraft = "draft_mismatch", FAILED,
@@ -87,6 +91,9 @@ pub(crate) fn check_signable(draft: &ParsedDraft<'_>, roster: &VerifiedRoster, n
     let (head, code) = (draft.head(), draft.verification_code());
     if !draft.body().is_revocation() {
         draft.body().governing_kinds().try_for_each(|kind| roster::check_policy_allows(roster, kind))?;
+    }
+    if let Some(schedule) = head.schedule() {
+        return Err(SignError::Run(code, schedule.clone()).into());
     }
     if matches!(head.terms, Terms::Revision { .. }) {
         return Err(SignError::WholeSet(code).into());

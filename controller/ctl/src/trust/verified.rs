@@ -4,6 +4,7 @@ use lucia_daemon::clock;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::owners::freshness::FreshnessAnswer;
 use lucia_proto::owners::roster::VerifiedRoster;
+use lucia_proto::owners::schedules::RecordedSchedules;
 use lucia_proto::register::VerifiedRegister;
 
 use crate::problem::{FAILED, REFUSED, UNAVAILABLE, problems};
@@ -51,6 +52,11 @@ impl Trust {
     /// Returns the worker's time, if it has answered.
     pub(crate) fn worker_time(&self) -> Option<UnixTime> {
         self.answer.as_ref().map(|answer| answer.time)
+    }
+
+    /// Returns the schedules that the worker has recorded, if it has answered.
+    pub(crate) fn schedules(&self) -> Option<&RecordedSchedules> {
+        self.answer.as_ref()?.schedules.as_ref()
     }
 
     /// Checks that the worker's answer names exactly this bundle, roster and register.

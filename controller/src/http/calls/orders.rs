@@ -4,6 +4,7 @@ use lucia_people::api::calls::on;
 use lucia_people::api::jobs::is_body_owner_only;
 use lucia_people::api::owner_api::{DraftView, DraftsView, StateOrdersView};
 use lucia_people::api::read_only::ReadScope;
+use lucia_people::api::schedules::SchedulesView;
 use lucia_people::api::states::StatesView;
 use lucia_proto::base::code::Code;
 use lucia_proto::owners::owner::Role;
@@ -76,4 +77,8 @@ pub(super) fn may_read_scripts(state: &AppState, request: &CheckedCall<'_>) -> b
         | Caller::Token
         | Caller::Stranger(_) => false,
     }
+}
+
+pub(super) async fn list_schedules(state: &AppState) -> Result<SchedulesView, Refusal> {
+    run_blocking(state, |parts| Ok(parts.orders.schedules_view())).await
 }

@@ -51,7 +51,7 @@ pub(super) fn member_bound(type_name: &str, key: &str) -> Option<Value> {
         ("NodeLine", "unmeasuredDisks") => items(lucia_proto::node::usage::DISKS_LISTED_MAX),
         ("NodeLine", "ignoredDisks") => items(lucia_people::api::labels::LABELS_MAX),
         ("NodeLine", "recordConflicts") | ("NodeView", "records") => items(2),
-        ("OrdersHeld", "waiting" | "differences" | "stackProblems") => items(PENDING_ORDERS_LISTED_MAX),
+        ("OrdersHeld", "waiting" | "differences" | "stackProblems" | "failedRuns") => items(PENDING_ORDERS_LISTED_MAX),
         ("Draft", "intentJson") => chars(ORDER_MAX),
         ("DraftForm", "nodes") => items(ORDER_NODES_MAX),
         ("DraftForm" | "RolloutForm" | "Draft", "body") => chars(ORDER_BODY_MAX),

@@ -19,6 +19,7 @@ use lucia_people::api::owner_api::{
     ApplicationReceipt, DraftForm, DraftView, DraftsView, RosterView, StateOrdersView, TrustView,
 };
 use lucia_people::api::read_only::{ReadOnlyForm, ReadOnlyView};
+use lucia_people::api::schedules::SchedulesView;
 use lucia_people::api::scripts::{ScriptForm, ScriptView, ScriptsView};
 use lucia_people::api::sign_in::{
     LinkForm, PasskeyForm, PasskeyReceipt, PasskeyView, PasskeysView, SessionsView, SignIn, SignInLink, SignedIn,
@@ -75,6 +76,7 @@ pub(super) fn all() -> Vec<Sample> {
     all.extend(jobs());
     all.extend(alerts());
     all.extend(stacks());
+    all.push(schedules());
     all
 }
 
@@ -234,7 +236,7 @@ fn fleet_views() -> Vec<Sample> {
                 "renames": [{"at": AT, "actor": "owner:alice", "names": names}],
                 "orders": {
                     "bundleVersion": 1, "rosterVersion": 1, "differences": [state_line()], "statesProblem": "why", "decision": "1a2b-3c4d-5e6f", "rosterNewest": 1, "asks": true, "answeredAt": AT,
-                    "waiting": [CODE], "stackProblems": [{"stack": "shop", "kind": "failed", "detail": "why", "order": CODE}],
+                    "waiting": [CODE], "failedRuns": [failed_run()], "stackProblems": [{"stack": "shop", "kind": "failed", "detail": "why", "order": CODE}],
                 },
             }),
         ),
@@ -430,6 +432,22 @@ fn jobs() -> Vec<Sample> {
         Sample::new::<ScriptView>("ScriptView", json!({"line": line, "script": "aWQK"})),
         Sample::new::<ScriptsView>("ScriptsView", json!({"scripts": [line]})),
     ]
+}
+
+fn failed_run() -> Value {
+    json!({"schedule": "weekly", "nodeId": ID, "hostname": "web-1", "code": CODE, "due": AT, "stage": "missed", "reason": "why"})
+}
+
+fn schedules() -> Sample {
+    let schedule = json!({
+        "name": "weekly", "code": CODE, "owner": "alice", "state": "active", "kind": "install-updates", "about": "all updates",
+        "every": "Tue 03:00 Europe/Berlin", "windowSeconds": 7200, "from": AT, "until": AT, "labels": {"env": "prod"},
+        "hasWaves": true, "nodes": {"count": 1, "first": ["web-1"]}, "nextRuns": [AT],
+        "lacking": {"count": 1, "first": [{"hostname": "web-1", "reason": "why"}]},
+        "lastRuns": [{"code": CODE, "due": AT, "stages": [{"stage": "missed", "count": 1}]}],
+        "failures": {"count": 1, "first": [failed_run()]},
+    });
+    Sample::new::<SchedulesView>("SchedulesView", json!({"serverTime": AT, "schedules": [schedule]}))
 }
 
 fn stacks() -> Vec<Sample> {

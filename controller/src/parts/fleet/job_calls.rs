@@ -13,7 +13,7 @@ use lucia_proto::base::limits::{JSON_DEPTH_MAX, RESULTS_CALL_MAX};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::agent::{QUEUE_FULL, SupportedKinds, reports_no_job};
 use lucia_proto::node::feature::Features;
-use lucia_proto::node::heartbeat::Heartbeat;
+use lucia_proto::node::heartbeat::{Heartbeat, Updates};
 use lucia_proto::node::liveness::Liveness;
 use lucia_proto::node::report::{BodyCall, BodyProof, DownloadRequest, HeaderProof, NodeCall, Purpose};
 use lucia_proto::node::requests::RequestsReport;
@@ -127,6 +127,12 @@ impl Fleet {
             (Liveness::from_last_seen(state.last_seen(), self.clock.now()) != Liveness::Online)
                 .then_some(WaitReason::Offline)
         }
+    }
+
+    /// Whether the node's last check has counted any updates, or any security updates.
+    pub(crate) fn has_updates(&self, id: &NodeId, is_security_only: bool) -> bool {
+        let has_some = |updates: &Updates| (if is_security_only { updates.security_count } else { updates.count }) > 0;
+        self.nodes.get(id).is_some_and(|known| lock(&known.state).package_updates().is_some_and(has_some))
     }
 
     pub(crate) fn is_job_queue_full(&self, id: &NodeId) -> bool {

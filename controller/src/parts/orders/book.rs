@@ -110,12 +110,14 @@ impl OrderBook {
 
     /// Commits first, then changes memory.
     pub(super) fn save(&mut self, entry: TrackedOrder) -> Result<(), Refusal> {
-        entry
-            .row
-            .put(&entry.id)
-            .and_then(|write| self.store.commit(vec![write]))
-            .map_err(Refusal::persistence_failed)?;
-        self.insert_in_memory(entry);
+        self.save_all(vec![entry])
+    }
+
+    /// Like [`Self::save`], in one commit.
+    pub(super) fn save_all(&mut self, entries: Vec<TrackedOrder>) -> Result<(), Refusal> {
+        let writes = entries.iter().map(|entry| entry.row.put(&entry.id)).collect::<Result<_, _>>();
+        writes.and_then(|writes| self.store.commit(writes)).map_err(Refusal::persistence_failed)?;
+        entries.into_iter().for_each(|entry| self.insert_in_memory(entry));
         self.changes.send_modify(|count| *count += 1);
         Ok(())
     }
@@ -143,7 +145,10 @@ impl OrderBook {
 
 pub(super) fn parse_order_row(row: OrderRow) -> Option<TrackedOrder> {
     let read = row.draft.parse().ok()?;
-    let (head, body, change) = (read.head().clone(), read.body().clone(), read.dated_change());
+    let (mut head, body, change) = (read.head().clone(), read.body().clone(), read.dated_change());
+    head.nodes.extend(row.added_nodes.iter().cloned());
+    head.nodes.sort();
+    head.nodes.dedup();
     Some(TrackedOrder { id: OrderId::from_head_json(&row.draft.head_json), head, body, change, row })
 }
 

@@ -27,6 +27,7 @@ use lucia_proto::orders::status::STATES;
 use lucia_proto::orders::{Actor, CheckContext, Effect, OrderCode, OrderId, OrderKind, OrderMemory};
 use lucia_proto::owners::freshness::{FreshnessRequest, WorkerTime};
 use lucia_proto::owners::policy::OrderPolicy;
+use lucia_proto::owners::schedules::SCHEDULES_CHANGED;
 
 use super::Orders;
 use super::book::{OrderBook, to_signed_order};
@@ -74,6 +75,10 @@ impl Orders {
         if let Some(offset) = states.wanted_page {
             reply.extensions = reply.extensions.with(STATES, &offset.to_string());
         }
+        let changed_at = lock(&self.delivery).schedules_changed_at;
+        if let Some(at) = changed_at.filter(|_| caller.supported_kinds.contains(OrderKind::Schedule)) {
+            reply.extensions = reply.extensions.with(SCHEDULES_CHANGED, &at.to_string());
+        }
         if states.has_news {
             self.changes.send_modify(|count| *count += 1);
         }
@@ -97,8 +102,10 @@ impl Orders {
         let roster = self.people.verified_roster();
         let (differences, stack_problems) = (self.lasting_differences(node), self.stack_problems(node, labels));
         let states_problem = lock(&self.states).last_report(node).and_then(|row| row.report.problem.clone());
+        let failed_runs = self.failed_runs_of(node);
         let delivery = lock(&self.delivery);
         NodeOrderStatus {
+            failed_runs,
             differences,
             states_problem,
             stack_problems,
@@ -525,6 +532,8 @@ impl Orders {
         drop(old_states);
         let mut delivery = lock(&self.delivery);
         delivery.pending_decisions = pending;
+        let schedules = orders.all().filter(|entry| entry.kind() == OrderKind::Schedule);
+        delivery.schedules_changed_at = schedules.filter_map(|entry| Some(entry.row.worker.as_ref()?.at)).max();
         delivery.set_withheld_scripts(withheld);
         delivery.set_pending_orders(waiting, decisions);
         delivery.set_superseded_orders(overtaken);
@@ -572,7 +581,10 @@ pub(super) fn build_delivery_index(
     let mut entries: Vec<&TrackedOrder> = orders
         .all()
         .filter(|entry| {
-            entry.row.signed_at.is_some() && entry.involves_executor(Actor::Node) && !entry.is_unstarted_wave()
+            entry.row.signed_at.is_some()
+                && entry.involves_executor(Actor::Node)
+                && !entry.is_unstarted_wave()
+                && !entry.is_started_by_nodes()
         })
         .collect();
     entries.sort_by_key(|entry| {
@@ -603,7 +615,9 @@ pub(super) fn build_delivery_index(
         if nodes.is_empty() && !decides {
             continue;
         }
-        let mut order = PendingOrder::new(entry.id, entry.kind(), entry.not_after(), to_signed_order(entry));
+        // Only an agent that knows schedules can read a run.
+        let kind = entry.head.schedule().map_or(entry.kind(), |_| OrderKind::Schedule);
+        let mut order = PendingOrder::new(entry.id, kind, entry.not_after(), to_signed_order(entry));
         order.splits = decides && effect.removes_identity();
         if decides && !order.splits {
             order.not_before = revocation_deadline(orders, entry, started_at);

@@ -126,6 +126,7 @@ fn check_draft(draft: &Draft, roster: &VerifiedRoster, now: UnixTime) -> Result<
         Terms::Revision { .. } => {
             Err(order_refusal(OrderCode::NotPossible, "an order cannot set all keys of an account"))
         }
+        Terms::Run { .. } => Err(order_refusal(OrderCode::NotPossible, "nobody signs the run of a schedule")),
         Terms::Once { .. } | Terms::State => Ok(()),
     }
 }
@@ -387,7 +388,7 @@ impl Orders {
 
     /// Returns the start of each script. Only owners may see them.
     pub(crate) fn script_headlines(&self) -> BTreeMap<OrderId, String> {
-        let headline = |entry: &TrackedOrder| match &entry.body {
+        let headline = |entry: &TrackedOrder| match entry.body.work() {
             Body::Exec(exec) => Some((entry.id, script_headline(exec.script.inline_text()?))),
             _ => None,
         };
@@ -396,7 +397,7 @@ impl Orders {
 
     /// Returns the text of each script. Only owners may see them.
     pub(crate) fn script_texts(&self) -> BTreeMap<OrderId, String> {
-        let text = |entry: &TrackedOrder| match &entry.body {
+        let text = |entry: &TrackedOrder| match entry.body.work() {
             Body::Exec(exec) => Some((entry.id, exec.script.inline_text()?.to_owned())),
             _ => None,
         };
@@ -448,7 +449,7 @@ impl Orders {
                 code: entry.id.verification_code(),
                 order_id: entry.id,
                 kind: entry.kind(),
-                about: entry.body.summary(),
+                about: entry.about(),
                 owner: entry.head.owner.clone(),
                 signers: signers(&entry.row),
                 state: entry.state_from(&stages, now),
@@ -473,8 +474,9 @@ impl Orders {
     /// The state orders that have a signature. `DRAFTS_BYTES_MAX` bounds the answer.
     pub fn state_orders(&self) -> StateOrdersView {
         let (now, book) = (self.clock.now(), lock(&self.book));
-        let entries =
-            matching_orders_newest_first(&book, |entry| entry.kind().is_state() && !entry.row.signatures.is_empty());
+        let entries = matching_orders_newest_first(&book, |entry| {
+            entry.not_after().is_none() && !entry.row.signatures.is_empty()
+        });
         let order = |entry: &TrackedOrder| StateOrder {
             code: entry.id.verification_code(),
             state: entry.state(now, |node: &NodeId| self.fleet.contains_node(node)),
@@ -522,11 +524,13 @@ impl Orders {
             exit_code: entry.job_summary(node).and_then(|summary| summary.exit_code),
         };
         act.nodes = entry.head.nodes.iter().enumerate().filter(|_| entry.kind().names_nodes()).map(on_node).collect();
-        (act.kind, act.about, act.state) =
-            (Some(entry.kind()), entry.body.summary(), Some(entry.state_from(&stages, now)));
+        (act.kind, act.about, act.state) = (Some(entry.kind()), entry.about(), Some(entry.state_from(&stages, now)));
         act.is_stored = true;
-        let script =
-            if let (Body::Exec(exec), true) = (&entry.body, with_script) { Some(exec.script.clone()) } else { None };
+        let script = if let (Body::Exec(exec), true) = (entry.body.work(), with_script) {
+            Some(exec.script.clone())
+        } else {
+            None
+        };
         drop(book);
         act.script = script.and_then(|script| match script {
             OrderScript::Inline(script) => Some(script.as_str().to_owned()),

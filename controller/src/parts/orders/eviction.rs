@@ -18,11 +18,12 @@ use lucia_proto::base::limits::{
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::owner_queue::Outcome;
 use lucia_proto::node::liveness::Liveness;
-use lucia_proto::orders::{OrderCode, OrderId, Terms};
+use lucia_proto::orders::{OrderCode, OrderId, OrderKind};
 use lucia_proto::owners::owner::OwnerId;
 
 use super::book::OrderBook;
 use super::progress::TrackedOrder;
+use super::schedules::{ScheduleOrders, current_schedules};
 use super::stacks::revisions_in_use;
 use crate::parts::audit::Requester;
 use crate::parts::fleet::Fleet;
@@ -82,7 +83,22 @@ impl OrderBook {
         self.enforce_draft_limit(&new.row.drafted_by, self.draft_limit_for(new, requester), |entry| {
             new.body.is_revocation() || is_ended(entry)
         })?;
-        while self.all().count() >= DRAFTS_MAX || Self::memory_bytes(self.all()) + bytes > DRAFTS_BYTES_MAX {
+        self.evict_until_room_for(1, bytes, now, fleet)
+    }
+
+    /// Makes room for this many orders of this size in all.
+    ///
+    /// # Errors
+    /// `registry_full`.
+    pub(super) fn evict_until_room_for(
+        &mut self,
+        count: usize,
+        bytes: usize,
+        now: UnixTime,
+        fleet: &Fleet,
+    ) -> Result<(), Refusal> {
+        let node_exists = |node: &NodeId| fleet.contains_node(node);
+        while self.all().count() + count > DRAFTS_MAX || Self::memory_bytes(self.all()) + bytes > DRAFTS_BYTES_MAX {
             let Some(leaves) =
                 self.next_to_evict(now, node_exists).or_else(|| self.surplus_revocation(now, node_exists))
             else {
@@ -103,7 +119,7 @@ impl OrderBook {
         node_exists: impl Fn(&NodeId) -> bool + Copy,
     ) -> Vec<&TrackedOrder> {
         let is_meant = |entry: &&TrackedOrder| {
-            entry.kind().is_state() && entry.head.owner == *owner && entry.body.is_revocation() == is_revocation
+            entry.not_after().is_none() && entry.head.owner == *owner && entry.body.is_revocation() == is_revocation
         };
         self.all().filter(is_meant).filter(|entry| entry.is_undelivered(now, node_exists)).collect()
     }
@@ -215,12 +231,15 @@ impl OrderBook {
             entry.is_finished(now, node_exists) && !script.is_some_and(|script| script.is_undelivered(now, node_exists))
         };
         let mut ended: Vec<&TrackedOrder> = self.all().filter(may_leave).collect();
+        let scheduled = BTreeSet::from_iter(current_schedules(self.all()).values().flat_map(ScheduleOrders::order_ids));
         ended.sort_by_cached_key(|entry| {
-            (!entry.is_finished(now, node_exists), entry.row.signed_at.is_some(), entry.row.at, entry.id)
+            let is_schedule = entry.kind() == OrderKind::Schedule && scheduled.contains(&entry.id);
+            (is_schedule, !entry.is_finished(now, node_exists), entry.row.signed_at.is_some(), entry.row.at, entry.id)
         });
         let revisions = revisions_in_use(self, node_exists);
-        let is_needed =
-            |entry: &TrackedOrder| revisions.contains(&entry.id) || self.is_in_force(entry, now, node_exists);
+        let is_needed = |entry: &TrackedOrder| {
+            revisions.contains(&entry.id) || scheduled.contains(&entry.id) || self.is_in_force(entry, now, node_exists)
+        };
         if let Some(entry) = ended.iter().find(|entry| !is_needed(entry)) {
             return Some(entry.id);
         }
@@ -233,7 +252,7 @@ impl OrderBook {
     /// Whether it was issued and has not been superseded on all of its existing nodes.
     fn is_in_force(&self, entry: &TrackedOrder, now: UnixTime, node_exists: impl Fn(&NodeId) -> bool) -> bool {
         let is_expired = entry.change.as_ref().is_some_and(|change| change.is_expired(now));
-        if entry.row.signed_at.is_none() || is_expired || matches!(entry.head.terms, Terms::Once { .. }) {
+        if entry.row.signed_at.is_none() || is_expired || entry.not_after().is_some() {
             return false;
         }
         let mut nodes: BTreeSet<&NodeId> = entry.head.nodes.iter().filter(|node| node_exists(node)).collect();

@@ -37,10 +37,11 @@ impl TrackedOrder {
             && self.job_summary(node).is_none()
     }
 
-    /// Whether it orders the same job as `earlier`, by whatever command or form.
+    /// Whether an owner has ordered the job of `earlier` again with it.
     fn repeats(&self, earlier: &Self) -> bool {
         let signed = |order: &Self| Some((order.row.signed_at?, order.row.sequence));
-        (self.kind(), self.head.body_sha256) == (earlier.kind(), earlier.head.body_sha256)
+        self.has_same_job(earlier)
+            && self.head.schedule().is_none()
             && self.kind().can_retry()
             && signed(earlier).is_some_and(|first| signed(self) > Some(first))
     }
@@ -73,8 +74,19 @@ fn job_end_entries(entry: &TrackedOrder, ends: &BTreeMap<&NodeId, &ReportedJobEn
 impl Orders {
     /// Keeps only the results that this order awaits: it must be a signed job that names the node and has none from it yet.
     pub(crate) fn retain_awaited_results(&self, order: OrderId, results: &mut NodeResults) -> Result<(), Refusal> {
-        let book = lock(&self.book);
+        let mut book = lock(&self.book);
         let entry = book.find_including_archive(&order.verification_code())?;
+        let is_unexpected =
+            |node: &NodeId| entry.as_ref().is_none_or(|it| it.is_started_by_nodes() && !it.targets_node(node));
+        let unexpected = Vec::from_iter(results.iter().filter(|(node, _)| is_unexpected(node)));
+        let entry = if unexpected.is_empty() {
+            entry
+        } else {
+            for (node, result) in unexpected {
+                self.admit_unexpected_run(&mut book, order, node, &result.summary)?;
+            }
+            book.find_including_archive(&order.verification_code())?
+        };
         results.retain(|node, _| entry.as_ref().is_some_and(|entry| entry.awaits_result(order, node)));
         Ok(())
     }
@@ -150,7 +162,7 @@ impl Orders {
 
     /// Explains an order's stage on one node.
     fn node_progress(&self, entry: &TrackedOrder, node: &NodeId, stage: NodeStage, now: UnixTime) -> NodeProgress {
-        let summary = entry.job_summary(node).cloned().or_else(|| self.summary_without_result(entry, node, stage));
+        let summary = self.summary_on_node(entry, node, stage);
         let mut answers = entry.node_outcome(node).into_iter().chain(&entry.row.worker).chain(&entry.row.controller);
         let refused =
             answers.find_map(|answer| answer.refused.filter(|_| NodeStage::from_answer(answer.refused) == stage));
@@ -170,8 +182,15 @@ impl Orders {
         }
     }
 
-    /// Says why a state does not hold or a job is lost, where the node has sent no result.
-    fn summary_without_result(&self, entry: &TrackedOrder, node: &NodeId, stage: NodeStage) -> Option<JobSummary> {
+    /// Returns the job's end or, where the node has sent none, why a state does not hold, a job is lost or a run was missed.
+    pub(super) fn summary_on_node(&self, entry: &TrackedOrder, node: &NodeId, stage: NodeStage) -> Option<JobSummary> {
+        if let Some(summary) = entry.job_summary(node) {
+            return Some(summary.clone());
+        }
+        if stage == NodeStage::Missed {
+            let reason = Text::from_str_lossy(entry.row.verdicts.get(node)?.problem());
+            return Some(JobSummary { reason, ..JobSummary::new(JobEnd::Expired, entry.not_after()?) });
+        }
         let is_amiss = matches!(stage, NodeStage::Failed | NodeStage::Lost | NodeStage::Waiting);
         let accepted = entry.node_outcome(node).filter(|outcome| is_amiss && is_successful(outcome))?;
         let end = if stage == NodeStage::Lost { JobEnd::Lost } else { JobEnd::Done };

@@ -11,6 +11,9 @@ mod former_signers;
 mod job_note;
 mod jobs;
 mod progress;
+mod runs;
+mod schedule_views;
+mod schedules;
 mod stack_views;
 mod stacks;
 mod state_views;
@@ -48,13 +51,14 @@ use crate::store::results::ResultStore;
 use crate::store::table::{CachedTable, StatesRow};
 use book::OrderBook;
 use delivery::{DeliveryState, OwnerQuery};
+use schedule_views::ScheduleMemo;
 use states::NodeReports;
 
 pub(super) use job_note::{JobNote, ReportedJobEnd};
 
 /// Orders and their delivery.
 ///
-/// Locks are taken in this order: `book`, before any lock of the parts below, then `worker_queued`. `delivery` and `states` come last,
+/// Locks are taken in this order: `book`, before any lock of the parts below, then `worker_queued`. `delivery`, `states` and `schedule_memo` come last,
 /// and are never held together or during a write.
 pub struct Orders {
     clock: Arc<dyn Clock>,
@@ -74,6 +78,7 @@ pub struct Orders {
     worker_queued: Mutex<BTreeSet<OrderId>>,
     delivery: Mutex<DeliveryState>,
     states: Mutex<NodeReports>,
+    schedule_memo: Mutex<ScheduleMemo>,
     state_rows: Mutex<CachedTable<StatesRow>>,
     /// Owners' open requests for the worker time.
     owner_queries: Mutex<BTreeMap<NodeId, OwnerQuery>>,
@@ -121,6 +126,7 @@ impl Orders {
             worker_queued,
             delivery,
             states: Mutex::new(NodeReports::new(state_rows.rows())),
+            schedule_memo: Mutex::default(),
             state_rows: Mutex::new(state_rows),
             owner_queries: Mutex::default(),
             changes,
@@ -144,6 +150,7 @@ impl Orders {
         self.withdraw_abandoned_owner_queries();
         self.files.discard_idle_uploads(self.clock.now());
         self.delete_unused_revisions();
+        self.advance_schedules();
         self.start_due_waves();
     }
 

@@ -1,13 +1,14 @@
 //! An order's state and who it waits for, as pure functions of the order, the existing nodes and the time.
 //!
 //! An order of a kind that the worker carries out goes to the worker first, and no further if the worker refuses it.
-//! Nodes come next. The controller's only step is to keep a clone, as soon as the worker has recorded that decision. A
+//! Nodes come next, except that a revocation waits for nobody. The controller's only step is to keep a clone, as soon as the worker has recorded that decision. A
 //! removal is finished when the register no longer lists its node, however long that takes.
 
 use std::time::Duration;
 
 use lucia_people::api::order_state::{DraftState, NodeStage};
 use lucia_people::api::owner_api::STATE_DRAFT_LIFETIME;
+use lucia_proto::base::bounded::Label;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::ORDER_LIFETIME_MAX;
 use lucia_proto::base::time::UnixTime;
@@ -15,7 +16,9 @@ use lucia_proto::files::owner_queue::Outcome;
 use lucia_proto::node::results::JobSummary;
 use lucia_proto::orders::state::DatedChange;
 use lucia_proto::orders::status::OrderSigner;
-use lucia_proto::orders::{Actor, Body, Effect, OrderCode, OrderHead, OrderId, OrderKind, OrderSignature, Terms};
+use lucia_proto::orders::{
+    Actor, Body, Effect, OrderCode, OrderHead, OrderId, OrderKind, OrderSignature, Schedule, Terms,
+};
 use lucia_proto::owners::owner::OwnerId;
 use lucia_proto::owners::roster::VerifiedRoster;
 
@@ -28,6 +31,7 @@ const RESULT_TIMEOUT: Duration = Duration::from_secs(30 * 86_400);
 #[derive(Clone, Debug)]
 pub(super) struct TrackedOrder {
     pub(super) id: OrderId,
+    /// Its nodes include those that the row has added.
     pub(super) head: OrderHead,
     pub(super) body: Body,
     /// What it changes, if it is a dated state order.
@@ -82,6 +86,10 @@ pub(super) fn is_successful(outcome: &Outcome) -> bool {
     outcome.refused.is_none_or(OrderCode::is_duplicate_delivery)
 }
 
+fn is_final_refusal(outcome: &Outcome) -> bool {
+    is_final_outcome(outcome) && !is_successful(outcome)
+}
+
 /// Whether a later order with the same subject replaced it.
 fn is_superseded(outcome: &Outcome) -> bool {
     outcome.refused.is_some_and(OrderCode::is_superseded)
@@ -103,6 +111,27 @@ pub(super) fn check_signers_authorized(
 impl TrackedOrder {
     pub(super) const fn kind(&self) -> OrderKind {
         self.head.kind
+    }
+
+    /// Returns what tells it from other orders in a list.
+    pub(super) fn about(&self) -> Option<Label> {
+        let summary = self.body.summary();
+        let Some(schedule) = self.head.schedule() else { return summary };
+        Label::from_str_lossy(&format!("schedule {schedule}: {}", summary?))
+    }
+
+    /// Whether it is the run of a schedule without waves, which is never delivered.
+    pub(super) fn is_started_by_nodes(&self) -> bool {
+        self.head.schedule().is_some() && self.row.wave.as_ref().is_none_or(|wave| wave.rules.all_at_once)
+    }
+
+    /// Whether both order the same job, by whatever command or form.
+    pub(super) fn has_same_job(&self, other: &Self) -> bool {
+        (self.kind(), self.head.body_sha256) == (other.kind(), other.head.body_sha256)
+    }
+
+    pub(super) fn as_schedule(&self) -> Option<Schedule<'_>> {
+        Schedule::of(self.id, &self.head, &self.body)
     }
 
     pub(super) fn involves_executor(&self, actor: Actor) -> bool {
@@ -140,10 +169,13 @@ impl TrackedOrder {
 
     /// Whether it was refused by an executor whose refusal ends it.
     pub(super) fn is_stopped_or_refused(&self) -> bool {
-        let refused = |outcome: &Option<Outcome>| {
-            outcome.as_ref().is_some_and(|outcome| is_final_outcome(outcome) && !is_successful(outcome))
-        };
-        refused(&self.row.worker) || refused(&self.row.controller) || self.is_stopped_before_start()
+        self.is_refused_by_worker()
+            || self.row.controller.as_ref().is_some_and(is_final_refusal)
+            || self.is_stopped_before_start()
+    }
+
+    pub(super) fn is_refused_by_worker(&self) -> bool {
+        self.row.worker.as_ref().is_some_and(is_final_refusal)
     }
 
     /// Whether it is a wave that has not started, which no node may get.
@@ -199,7 +231,7 @@ impl TrackedOrder {
             && !self.is_expired(now)
             && !self.row.jobs.contains_key(node)
             && self.targets_node(node)
-            && self.is_worker_done()
+            && (self.is_worker_done() || self.is_dated_revocation())
             && !self.is_stopped_or_refused()
             && !self.skips_node(node)
             && !self.node_outcome(node).is_some_and(is_final_outcome)
@@ -238,13 +270,25 @@ impl TrackedOrder {
         self.not_after().unwrap_or(accepted.at).plus(RESULT_TIMEOUT)
     }
 
-    /// What it changes, if a node's status report says whether it has succeeded. For a job, the result does.
+    /// What it changes, if a node's status report says whether it has succeeded.
     pub(super) fn reported_change(&self) -> Option<&DatedChange> {
-        self.change.as_ref().filter(|_| !self.kind().is_job())
+        self.change.as_ref().filter(|_| self.is_reported_state())
+    }
+
+    /// Whether status reports show what it sets. A job has its result instead, and a schedule its runs.
+    pub(super) fn is_reported_state(&self) -> bool {
+        self.kind().is_state() && !self.kind().is_job() && self.kind() != OrderKind::Schedule
     }
 
     /// How far it is on one node. This is the one table that all views derive from.
     pub(super) fn node_stage(&self, node: &NodeId, now: UnixTime, nodes: impl NodeEvidence) -> NodeStage {
+        match self.stage_as_order(node, now, nodes) {
+            NodeStage::Expired if self.head.schedule().is_some() => NodeStage::Missed,
+            stage => stage,
+        }
+    }
+
+    fn stage_as_order(&self, node: &NodeId, now: UnixTime, nodes: impl NodeEvidence) -> NodeStage {
         if let Some(summary) = self.job_summary(node) {
             return NodeStage::from_job_end(summary);
         }
@@ -433,6 +477,13 @@ impl TrackedOrder {
         match (&self.head.terms, &other.head.terms) {
             (Terms::Revision { subject, revision }, Terms::Revision { subject: of, revision: later }) => {
                 self.kind() == other.kind() && subject == of && revision < later
+            }
+            // The orders that name the nodes of one schedule.
+            _ if self.has_same_job(other)
+                && self.head.issued_at == other.head.issued_at
+                && self.as_schedule().is_some() =>
+            {
+                false
             }
             _ => self.change.as_ref().zip(other.change.as_ref()).is_some_and(|(this, other)| other.overrides(this)),
         }

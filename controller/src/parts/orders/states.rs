@@ -91,8 +91,7 @@ pub(super) struct StateIndex {
 impl StateIndex {
     pub(super) fn build(book: &OrderBook) -> Self {
         let mut index = Self { labeled_stacks: labeled_stacks(book), ..Self::default() };
-        let is_compared = |entry: &&TrackedOrder| entry.kind().is_state() && !entry.kind().is_job();
-        let signed = book.all().filter(is_compared).filter(|entry| entry.row.signed_at.is_some());
+        let signed = book.all().filter(|entry| entry.is_reported_state() && entry.row.signed_at.is_some());
         let mut by_name: BTreeMap<Option<&SubjectPart>, Vec<&TrackedOrder>> = BTreeMap::new();
         for entry in signed {
             by_name.entry(entry.change.as_ref().map(|change| &change.subject.name)).or_default().push(entry);

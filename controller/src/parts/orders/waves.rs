@@ -69,7 +69,7 @@ impl OrderBook {
         let cancels_it = |other: &TrackedOrder| {
             other.row.signed_at.is_some() && other.body == Body::Cancel(CancelOrder { order: wave.id })
         };
-        wave.kind().is_state()
+        wave.not_after().is_none()
             && wave.row.signed_at.is_some()
             && wave.head.nodes.iter().any(|node| wave.node_outcome(node).is_none())
             && !self.all().any(cancels_it)
@@ -133,8 +133,8 @@ impl Orders {
         form: &RolloutForm,
         requester: &Requester,
     ) -> Result<VerificationCode, Refusal> {
-        let (first, then) =
-            (form.first.parse().map_err(bad_plan_refusal)?, form.then.parse().map_err(bad_plan_refusal)?);
+        let size = |text: &str| text.parse().map_err(|why| bad_plan_refusal(BadPlan::Size(why)));
+        let (first, then) = (size(form.first.as_str())?, size(form.then.as_str())?);
         let plan = plan_orders(&form.nodes, first, then).map_err(bad_plan_refusal)?;
         let wave_count = plan.iter().map(|order| count_waves(&order.wave_of_node)).sum();
         let lifetime = form.rules.default_lifetime(form.kind, wave_count);

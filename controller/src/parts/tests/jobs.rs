@@ -7,6 +7,7 @@ mod long_polls;
 mod monitoring;
 mod results;
 mod saved;
+mod schedules;
 mod stacks;
 mod waves;
 

@@ -427,6 +427,7 @@ fn freshness_query_is_relayed_without_extra_writes() {
             time: world.now(),
             labels: None,
             register: None,
+            schedules: None,
         };
         let answer = SignedFreshness::sign(&answer, &fleet.ca.worker_key).unwrap();
         let file = FreshnessFile { schema_version: Version, nonce: nonce.clone(), answer: answer.clone() };

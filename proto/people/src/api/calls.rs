@@ -24,7 +24,7 @@ use crate::api::read_only::{ReadOnlyForm, ReadOnlyView, ReadScope};
 use crate::api::token::TokenScope;
 use crate::api::{
     acts, agents, alerts, announcements, audit, connector, encryption_keys, history, host_api, jobs, join_tokens,
-    labels, owner_api, scripts, sign_in, stacks, states, token, updates, uploads, waves,
+    labels, owner_api, schedules, scripts, sign_in, stacks, states, token, updates, uploads, waves,
 };
 
 /// Who may make a call.
@@ -285,6 +285,8 @@ calls! {
     StackArchive: "GET" "/api/host/orders/{code}/archive" ? [QueryParam::AfterNumber], Access::OWNER_READS, 0, () => stacks::ArchiveChunk, [Code::InvalidOnboardingRequest, Code::DraftNotFound, Code::PersistenceFailed];
     /// Lists what each node reports of its stacks, and what a deploy needs to know about it. Paged like `Nodes`.
     Stacks: "GET" "/api/host/stacks" ? [QueryParam::AfterName, QueryParam::Limit(NODES_PER_ANSWER_MAX, NODES_PER_ANSWER_MAX)], Access::viewer_read(Some(Scope::Nodes)), 0, () => stacks::StacksView, [Code::InvalidOnboardingRequest];
+    /// Lists the schedules, with their next and last runs.
+    Schedules: "GET" "/api/host/schedules", Access::viewer_read(Some(Scope::Orders)), 0, () => schedules::SchedulesView;
     /// Lists the labels of all nodes.
     Labels: "GET" "/api/host/labels", Access::viewer_read(Some(Scope::Nodes)), 0, () => labels::LabelsView;
     /// Lists the saved scripts, without their text.

@@ -476,6 +476,9 @@ pub struct NodeOrderStatus {
     /// The first problems with its stacks.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub stack_problems: Vec<crate::api::stacks::StackProblem>,
+    /// The first schedules whose last run here did not succeed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub failed_runs: Vec<crate::api::schedules::FailedRun>,
 }
 
 /// The measurements of one heartbeat. Values that the node could not measure are absent.

@@ -18,7 +18,7 @@ impl LabelSelector {
     /// Returns whether a node with these labels matches.
     #[must_use]
     pub fn matches(&self, labels: &Labels) -> bool {
-        self.0.iter().all(|(key, value)| labels.get(key) == Some(value))
+        labels.includes(&self.0)
     }
 }
 

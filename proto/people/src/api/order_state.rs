@@ -26,6 +26,8 @@ pub enum NodeStage {
     TimedOut,
     /// The node accepted the job, and how it ended is unknown.
     Lost,
+    /// The run of a schedule did not start within its window.
+    Missed,
     /// It was refused, and nothing was done.
     Refused,
     /// The job was stopped while it ran.
@@ -98,6 +100,7 @@ impl NodeStage {
             Self::Killed => ("killed", Failed, DraftState::Failed),
             Self::TimedOut => ("timed out", Failed, DraftState::Failed),
             Self::Lost => ("lost", NotDone, DraftState::Lost),
+            Self::Missed => ("missed", NotDone, DraftState::Expired),
             Self::Refused => ("refused", NotDone, DraftState::Refused),
             Self::Stopped => ("stopped", Failed, DraftState::Stopped),
             Self::Canceled => ("canceled", NotDone, DraftState::Stopped),

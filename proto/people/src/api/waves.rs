@@ -3,12 +3,12 @@
 //! Each wave is an order. Beyond [`UNSHARED_WAVES_MAX`], consecutive waves share one, so that their number has no limit.
 
 use std::collections::BTreeSet;
-use std::str::FromStr;
 use std::time::Duration;
 
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::{DRAFTS_UNSIGNED_PER_PERSON_MAX, ORDER_LIFETIME_MAX, ORDER_NODES_MAX};
 use lucia_proto::base::text::{format_duration, pluralize};
+pub use lucia_proto::orders::wave_size::{BadWaveSize, WaveSize};
 use lucia_proto::orders::{Draft, OrderKind};
 use lucia_proto::pki::key::VerificationCode;
 use serde::{Deserialize, Serialize};
@@ -35,8 +35,8 @@ const _: () = assert!(UNSHARED_WAVES_MAX <= DRAFTS_UNSIGNED_PER_PERSON_MAX);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum BadPlan {
     /// Not a [`WaveSize`].
-    #[error("a wave is a number of nodes such as 5, or a share such as 25%")]
-    Size,
+    #[error(transparent)]
+    Size(#[from] BadWaveSize),
     /// No nodes.
     #[error("a rollout needs at least one node")]
     Empty,
@@ -55,36 +55,6 @@ pub enum BadPlan {
     /// The orders would expire first.
     #[error("the orders expire in {}, before the last wave could start; use a shorter pause or larger waves", format_duration(*.0))]
     TooLong(Duration),
-}
-
-/// The size of a wave: `5` or `25%`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum WaveSize {
-    /// This many nodes.
-    Nodes(usize),
-    /// This share of all nodes, rounded up.
-    Percent(usize),
-}
-
-impl FromStr for WaveSize {
-    type Err = BadPlan;
-    fn from_str(text: &str) -> Result<Self, BadPlan> {
-        match (text.parse(), text.strip_suffix('%').map(str::parse)) {
-            (Ok(nodes @ 1..), _) => Ok(Self::Nodes(nodes)),
-            (_, Some(Ok(percent @ 1..=100))) => Ok(Self::Percent(percent)),
-            _ => Err(BadPlan::Size),
-        }
-    }
-}
-
-impl WaveSize {
-    fn node_count(self, total: usize) -> usize {
-        let nodes = match self {
-            Self::Nodes(nodes) => nodes,
-            Self::Percent(percent) => total.saturating_mul(percent).div_ceil(100),
-        };
-        nodes.clamp(1, ORDER_NODES_MAX)
-    }
 }
 
 /// The nodes of one order of a rollout.
@@ -112,13 +82,25 @@ pub fn plan_orders<T: Clone + Ord>(
     first_size: WaveSize,
     later_size: WaveSize,
 ) -> Result<Vec<PlannedOrder<T>>, BadPlan> {
+    plan_orders_sharing_from(UNSHARED_WAVES_MAX + 1, nodes, first_size, later_size)
+}
+
+/// Like [`plan_orders`]. The waves share orders if there are at least `wave_count`.
+///
+/// # Errors
+/// No nodes, or too many.
+pub fn plan_orders_sharing_from<T: Clone + Ord>(
+    wave_count: usize,
+    nodes: &[T],
+    first_size: WaveSize,
+    later_size: WaveSize,
+) -> Result<Vec<PlannedOrder<T>>, BadPlan> {
     check_size(1, nodes.len())?;
     let (head, rest) = nodes.split_at(first_size.node_count(nodes.len()).min(nodes.len()));
     let waves: Vec<_> = std::iter::once(head).chain(rest.chunks(later_size.node_count(nodes.len()))).collect();
     let mut orders: Vec<Vec<(T, u16)>> = Vec::new();
     for wave in &waves {
-        let shared =
-            orders.pop_if(|last| waves.len() > UNSHARED_WAVES_MAX && last.len() + wave.len() <= ORDER_NODES_MAX);
+        let shared = orders.pop_if(|last| waves.len() >= wave_count && last.len() + wave.len() <= ORDER_NODES_MAX);
         let mut order = shared.unwrap_or_default();
         let number = order.last().map_or(0, |(_, former)| former + 1);
         order.extend(wave.iter().map(|node| (node.clone(), number)));
@@ -442,7 +424,7 @@ mod tests {
             assert_eq!(waves.map(|waves| waves.iter().map(Vec::len).collect()), expected);
         }
         for text in ["", "0", "0%", "101%", "-1", "%", "1.5"] {
-            assert_eq!(text.parse::<WaveSize>(), Err(BadPlan::Size), "{text}");
+            assert_eq!(text.parse::<WaveSize>(), Err(BadWaveSize), "{text}");
         }
     }
 }

@@ -115,6 +115,7 @@ mod tests {
             decision: None,
             states_problem: None,
             stack_problems: Vec::new(),
+            failed_runs: Vec::new(),
             bundle_version: 1,
             roster_version,
             roster_newest: 5,

@@ -84,7 +84,11 @@ fn head_and_body_must_match() {
         assert!(Draft::new(world.head(*kind), &body(*kind)).is_ok(), "{kind:?}");
         // A single-node kind names one node; `label` and the kinds that only nodes execute may name many.
         let both = Draft::new(two(*kind), &body(*kind));
-        assert_eq!(both.is_ok(), kind.executors() == [Actor::Node] || *kind == OrderKind::Label, "{kind:?}");
+        assert_eq!(
+            both.is_ok(),
+            kind.executors() == [Actor::Node] || [OrderKind::Label, OrderKind::Schedule].contains(kind),
+            "{kind:?}"
+        );
     }
     let Body::Admit(mut admit) = body(OrderKind::Admit) else { panic!() };
     admit.fingerprint = world.other.fingerprint;

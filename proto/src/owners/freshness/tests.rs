@@ -32,6 +32,7 @@ impl FreshnessFixture {
             time,
             labels: None,
             register: None,
+            schedules: None,
         }
     }
 

@@ -23,7 +23,9 @@ use crate::client::OwnerIdentity;
 use crate::commands::jobs::watch_job;
 use crate::encryption::Readers;
 use crate::orders::job_targets::{JobOptions, JobTargets};
+use crate::orders::schedule::submit_or_schedule;
 use crate::orders::state_orders;
+use crate::orders::timetable::ScheduleOptions;
 use crate::output::print_note;
 use crate::output::text::abbreviated_list;
 use crate::problem::{FAILED, Failure, NOT_FOUND, USAGE, problems};
@@ -116,6 +118,10 @@ impl RevisionChoice {
 
 pub(super) enum StackChange {
     Order(StackAction),
+    Update {
+        roll_back: bool,
+        schedule: ScheduleOptions,
+    },
     /// A rollback, whose date is not known yet.
     Rollback {
         to: Option<RevisionChoice>,
@@ -179,12 +185,12 @@ pub(super) fn build_order<'a>(
     Ok(Body::Stack(StackOrder { name: name.clone(), action, timeout_seconds, log_key, readers }))
 }
 
-/// Returns the first wave of the last order that it signs.
+/// Returns the first wave of the last order that it signs, which a schedule does not have.
 pub(super) async fn submit_change(
     session: &Session,
     target: &StackTarget,
     change: StackChange,
-) -> Result<Draft, Failure> {
+) -> Result<Option<Draft>, Failure> {
     let me = session.require_owner("changing a stack")?;
     let StackTarget { name, change: ChangeOptions { options, timeout } } = target;
     if matches!(change, StackChange::RemoveWithData) {
@@ -199,6 +205,7 @@ pub(super) async fn submit_change(
     }
     let action = match &change {
         StackChange::Order(action) => action.clone(),
+        &StackChange::Update { roll_back, .. } => StackAction::Update { roll_back },
         StackChange::Rollback { to: Some(choice), overwrite } => {
             StackAction::RollbackTo(choose_revision(choice, *overwrite, &history, &chosen)?)
         }
@@ -213,8 +220,14 @@ pub(super) async fn submit_change(
         require_service(name, service, &chosen)?;
     }
     let order = build_order(name, action, *timeout, &Readers::fetch(&session.client, me).await?, chosen.iter())?;
-    if !matches!(change, StackChange::RemoveWithData) {
-        return targets.submit(session, me, &order, "", &BTreeSet::new()).await;
+    match &change {
+        StackChange::Update { schedule, .. } => {
+            return submit_or_schedule(session, me, &targets, schedule, &order, "").await;
+        }
+        StackChange::Order(_) | StackChange::Rollback { .. } => {
+            return targets.submit(session, me, &order, "", &BTreeSet::new()).await.map(Some);
+        }
+        StackChange::RemoveWithData => {}
     }
     let warning = "This is the first of two orders. The second deletes the data.";
     targets.submit(session, me, &order, warning, &BTreeSet::new()).await?;
@@ -222,7 +235,7 @@ pub(super) async fn submit_change(
     trust::refresh(&session.client, me, true).await?;
     let deletion = Body::DeleteStackData(DeleteStackData { name: name.clone() });
     let warning = "The removal is signed. This second order cannot be undone.";
-    let submitted = targets.submit(session, me, &deletion, warning, &BTreeSet::new()).await;
+    let submitted = targets.submit(session, me, &deletion, warning, &BTreeSet::new()).await.map(Some);
     submitted
         .inspect_err(|_| print_note(&format!("Stack {name} is still being removed, because you signed that order.")))
 }

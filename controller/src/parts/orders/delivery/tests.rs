@@ -155,6 +155,7 @@ fn instances_cannot_displace_each_others_queries() {
             time: NOW,
             labels: None,
             register: None,
+            schedules: None,
         };
         SignedFreshness::sign(&answer, &world.ca.worker_key).unwrap()
     };

@@ -138,6 +138,7 @@ fn deferred_order_blocks_none_and_wakes_when_ready() {
         time,
         labels: None,
         register: None,
+        schedules: None,
     };
     let answer = SignedFreshness::sign(&answer, &story.fleet.ca.worker_key).unwrap();
     write(&path, &FreshnessFile { schema_version: Version, nonce, answer }.to_bytes().unwrap());

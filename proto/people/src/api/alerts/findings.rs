@@ -19,6 +19,7 @@ use crate::api::failover::{ControllerRole, ControllerView, FailoverView};
 use crate::api::host_api::{NodeLine, OnboardingView};
 use crate::api::order_state::{DraftState, NodeStage};
 use crate::api::owner_api::DraftLine;
+use crate::api::schedules::SchedulesView;
 use crate::api::updates::UpdatesLine;
 use crate::diagnosis::{Diagnosis, FROZEN_SUMMARY, Finding, NodeFault};
 use crate::text::display::describe_order_refusal;
@@ -85,7 +86,9 @@ pub fn diagnosis_findings(node: &NodeLine, diagnosis: &Diagnosis) -> impl Iterat
         let text = format!("{summary}: {}. {}", describe_order_refusal(order.refused), order.describe_fix());
         AlertFinding::new(AlertKind::OrderRefused, Some(order.kind.as_str()), &summary, &text)
     });
-    frozen.into_iter().chain(diagnosis.findings.iter().map(AlertFinding::from_finding)).chain(refused).flatten()
+    // A schedule has one alert for all its nodes, which also covers those that are off.
+    let own = diagnosis.findings.iter().filter(|finding| !matches!(finding, Finding::FailedRun(_)));
+    frozen.into_iter().chain(own.map(AlertFinding::from_finding)).chain(refused).flatten()
 }
 
 /// Returns what is worth an alert although the node is healthy. `failed` is its entry in [`failed_jobs_by_node`].
@@ -239,6 +242,15 @@ pub fn site_findings(onboarding: &OnboardingView, drafts: &[DraftLine]) -> Vec<A
         AlertFinding::new(AlertKind::MachineWaiting, Some("announced"), summary, &text)
     });
     worker.into_iter().chain(orders).chain(machines).chain(announced).flatten().collect()
+}
+
+/// Returns the problems of schedules.
+#[must_use]
+pub fn schedule_findings(view: &SchedulesView) -> Vec<AlertFinding> {
+    let problems = view.schedules.iter().flat_map(|schedule| schedule.problems(view.server_time));
+    problems
+        .filter_map(|one| AlertFinding::new(AlertKind::Schedule, Some(&one.subject), &one.summary, &one.text))
+        .collect()
 }
 
 /// Stands in for [`failover_findings`] while they cannot be read, so that the site does not look healthy.

@@ -51,7 +51,7 @@ alert_kinds! {
     Critical: SiteCutOff Offline Frozen CertificateExpired ControllerDown WorkerDown;
     Warning: NodeRemoved NeverSeen Certificate Directory DiskFull DiskReadOnly DiskUnmeasured AgentDisk UsageUnknown MemoryFull Temperature
         OrdersPaused SshKeys UpdateFailed
-        SecurityBlocked AgentUpdate SystemdUnreachable ServicesFailed Stack OrderFailed OrderRefused
+        SecurityBlocked AgentUpdate SystemdUnreachable ServicesFailed Stack Schedule OrderFailed OrderRefused
         RejectedClone RecordConflict Failover Ca Backup ReceiverFailing MessagesDropped ConnectorFailing;
     Info: SecurityUpdates RebootRequired OldLibraries Hostname SecondOwnerNeeded MachineWaiting BackupOnHost;
 }
@@ -113,6 +113,7 @@ impl Finding {
             }
             Self::StatesUnknown(_) => AlertKind::SshKeys,
             Self::Stack(_, problem) => return (AlertKind::Stack, Some(problem.subject())),
+            Self::FailedRun(run) => return (AlertKind::Schedule, Some(run.schedule.to_string())),
             Self::UpdateCheckFailed(..) => AlertKind::UpdateFailed,
             Self::UpdateStalled(_) => return (AlertKind::UpdateFailed, Some("installation".to_owned())),
             Self::AgentRolledBack(..) | Self::AgentTrialStuck(_) => AlertKind::AgentUpdate,

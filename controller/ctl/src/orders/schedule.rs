@@ -1,0 +1,203 @@
+//! Signs the orders about a schedule, and waits until the worker's own answer shows them.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use lucia_people::api::waves::{BadPlan, WaveRules, count_waves, plan_orders};
+use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::labels::Labels;
+use lucia_proto::base::limits::{ORDER_NODES_MAX, SCHEDULES_MAX, SCRIPT_MAX};
+use lucia_proto::base::text::{format_bytes, format_duration};
+use lucia_proto::base::time::UnixTime;
+use lucia_proto::orders::timetable::{RUNS_SHOWN, Timetable};
+use lucia_proto::orders::{
+    Body, Draft, OrderId, OrderKind, RepeatedJob, ScheduleOrder, SchedulePlan, ScheduleStop, ScheduleWaves, Terms,
+};
+use lucia_proto::owners::schedules::{RecordedSchedule, ScheduleName, ScheduleVersion};
+use lucia_proto::pki::key::VerificationCode;
+use serde::Serialize;
+use tokio::time::{Instant, sleep};
+
+use crate::client::{Client, OwnerIdentity};
+use crate::orders::follow::NOT_DONE;
+use crate::orders::job_targets::JobTargets;
+use crate::orders::sign::{self, SignError};
+use crate::orders::timetable::ScheduleOptions;
+use crate::orders::{order, state_orders, worker_time};
+use crate::problem::{FAILED, Failure, USAGE, problems};
+use crate::session::Session;
+use crate::trust::{self, POLL_GAP, WORKER_WAIT};
+
+problems! {
+    /// Why a schedule was not signed, or is not confirmed.
+    enum ScheduleError {
+        LongScript = "", USAGE, ["--every: a schedule's script can have at most {}, since a node keeps it in the order", format_bytes(SCRIPT_MAX as u64)],
+            ["install the script on the nodes, and schedule the command that runs it"];
+        Waves(count: usize, window: Duration) = "", USAGE, ["--pause: {count} waves and their pauses do not fit the window of {}", format_duration(*window)],
+            ["give a longer --window, a shorter --pause, or larger waves with --then"];
+        Plan(why: BadPlan) = "", USAGE, ["nothing was ordered: {why}"];
+        TooMany = "registry_full", FAILED, ["the fleet has {SCHEDULES_MAX} schedules, which is the limit"], ["see luciactl schedules, and cancel some"];
+        Unconfirmed(name: ScheduleName, code: VerificationCode) = "not_confirmed", NOT_DONE,
+            ["order {code} is signed, but the worker has not confirmed it, so schedule {name} may still be as it was"],
+            ["See luciactl orders result {code}, and on the worker's host: lucia-enrollment-worker status"];
+    }
+}
+
+/// What `--json` prints.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct ScheduleReceipt<'a> {
+    name: &'a ScheduleName,
+    code: VerificationCode,
+    /// Whether the worker has confirmed the order.
+    confirmed: bool,
+    next_runs: Vec<UnixTime>,
+}
+
+/// An order about a schedule that is ready to be drafted.
+pub(crate) struct ScheduleChange<'a> {
+    pub(crate) order: ScheduleOrder<Body>,
+    pub(crate) nodes: &'a BTreeSet<NodeId>,
+    pub(crate) date: UnixTime,
+    /// Goes above the question.
+    pub(crate) warning: String,
+    pub(crate) assume_yes: bool,
+    pub(crate) no_wait: bool,
+}
+
+/// Shows a job and signs it, as a schedule if the options ask for one. Otherwise returns its first order. `warning` goes
+/// above the question.
+pub(crate) async fn submit_or_schedule(
+    session: &Session,
+    me: &OwnerIdentity,
+    targets: &JobTargets<'_>,
+    options: &ScheduleOptions,
+    job: &Body,
+    warning: &str,
+) -> Result<Option<Draft>, Failure> {
+    let Some((name, every)) = options.name.clone().zip(options.every) else {
+        return targets.submit(session, me, job, warning, &BTreeSet::new()).await.map(Some);
+    };
+    let kinds = Vec::from_iter(job.governing_kinds().chain([OrderKind::Schedule]));
+    let trust = trust::require_signing_permission(&session.client, me, &kinds).await?;
+    let date = next_issue_time(&session.client, me, &name).await?;
+    let replaces = match trust.schedules().map(|recorded| (recorded.contains_key(&name), recorded.len())) {
+        Some((true, _)) => {
+            format!("There is a schedule {name} already. This replaces it, also on nodes that are not chosen now.")
+        }
+        Some((false, SCHEDULES_MAX..)) => return Err(ScheduleError::TooMany.into()),
+        Some((false, _)) | None => String::new(),
+    };
+    let plan = plan_schedule(
+        job,
+        options.timetable(every, date)?,
+        targets.labels()?,
+        targets.schedule_waves(),
+        targets.ids(),
+    )?;
+    let change = ScheduleChange {
+        order: ScheduleOrder { name, plan: Some(plan), stop: None },
+        nodes: targets.ids(),
+        date,
+        warning: format!("{warning}\n{replaces}").trim().to_owned(),
+        assume_yes: targets.options().yes,
+        no_wait: targets.options().no_wait,
+    };
+    change.sign_and_confirm(session, me).await.map(|()| None)
+}
+
+pub(crate) fn plan_schedule(
+    job: &Body,
+    times: Timetable,
+    labels: Option<Labels>,
+    waves: Option<ScheduleWaves>,
+    nodes: &BTreeSet<NodeId>,
+) -> Result<Box<SchedulePlan<Body>>, Failure> {
+    // One named node needs no controller to tell it that it is its turn.
+    let waves = waves.filter(|_| labels.is_some() || nodes.len() > 1);
+    if let Some(ScheduleWaves { first, then, pause_seconds, stop_after }) = waves {
+        let orders = plan_orders(&Vec::from_iter(nodes), first, then).unwrap_or_default();
+        let count = orders.iter().map(|order| count_waves(&order.wave_of_node)).sum();
+        let rules = WaveRules { pause_seconds, stop_after, all_at_once: false };
+        rules.check_plan(count, times.window()).map_err(|why| match why {
+            BadPlan::TooLong(window) => ScheduleError::Waves(count, window),
+            why => ScheduleError::Plan(why),
+        })?;
+    }
+    let job =
+        job.to_text().ok().and_then(|text| RepeatedJob::new(job.kind(), text)).ok_or(ScheduleError::LongScript)?;
+    Ok(Box::new(SchedulePlan { job, times, labels, waves }))
+}
+
+/// Returns the worker's time, once it is later than this computer's last order about the schedule.
+pub(crate) async fn next_issue_time(
+    client: &Client,
+    me: &OwnerIdentity,
+    name: &ScheduleName,
+) -> Result<UnixTime, Failure> {
+    let date = worker_time::date_order(client, me, false).await?;
+    let own = state_orders::load_own(me, &trust::fetch(client, me).await?.roster);
+    let is_as_late = own.iter().any(|known| {
+        known.head.issued_at >= date && matches!(&known.body, Body::Schedule(order) if order.name == *name)
+    });
+    Ok(if is_as_late { worker_time::wait_for_next_second(date).await } else { date })
+}
+
+impl ScheduleChange<'_> {
+    /// Shows the order, asks, signs it, and prints what the worker has confirmed.
+    pub(crate) async fn sign_and_confirm(self, session: &Session, me: &OwnerIdentity) -> Result<(), Failure> {
+        let (client, ScheduleOrder { name, plan, stop }) = (&session.client, &self.order);
+        let (body, nodes) = (Body::Schedule(self.order.clone()), Vec::from_iter(self.nodes.iter().cloned()));
+        // The controller adds the nodes that get a label later, for which each order must have room.
+        let per_order =
+            if plan.as_ref().is_some_and(|plan| plan.labels.is_some()) { ORDER_NODES_MAX / 2 } else { ORDER_NODES_MAX };
+        let draft = |nodes: &[NodeId]| order::draft_with_terms(me, nodes.to_vec(), &body, Terms::State, self.date);
+        let drafts: Vec<Draft> = nodes.chunks(per_order).map(draft).collect::<Result<_, _>>()?;
+        let first = drafts.first().ok_or(crate::select::SelectionError::NoNodes)?;
+        let version = ScheduleVersion::of(first.parse().map_err(SignError::Draft)?.head().body_sha256, self.date);
+        let code = OrderId::from_head_json(&first.head_json).verification_code();
+        sign::show_and_confirm(session, me, &drafts, &self.warning, self.assume_yes).await?;
+        sign::submit_and_sign_all(client, me, &drafts).await?;
+
+        let is_shown = |recorded: Option<&RecordedSchedule>| match stop {
+            None => recorded == Some(&RecordedSchedule { version, paused: false }),
+            Some(ScheduleStop::Pause) => recorded.is_none_or(|recorded| recorded.paused),
+            Some(ScheduleStop::Cancel) => recorded.is_none(),
+        };
+        let confirmed = !self.no_wait && !sign::needs_two_owners(me, &body);
+        if confirmed && !wait_for_worker(client, me, name, is_shown).await {
+            return Err(ScheduleError::Unconfirmed(name.clone(), code).into());
+        }
+        let next_runs = Vec::from_iter(plan.iter().flat_map(|plan| plan.times.runs_after(self.date).take(RUNS_SHOWN)));
+        let text = match (plan.as_ref().zip(next_runs.first()), stop) {
+            _ if !confirmed => format!("Signed order {code}. To see whether it is in force: luciactl schedules\n"),
+            (Some((plan, due)), _) => format!(
+                "The schedule {name} is active, and runs next at {}. To see it: luciactl schedules show {name}\n",
+                plan.times.format_time(*due)
+            ),
+            (None, Some(ScheduleStop::Pause)) => {
+                format!("The schedule {name} is paused. To sign it again: luciactl schedules resume {name}\n")
+            }
+            (None, _) => format!("The schedule {name} is canceled.\n"),
+        };
+        session.out.print(&ScheduleReceipt { name, code, confirmed, next_runs }, || text)
+    }
+}
+
+/// The controller's word would not do, since it could hide a cancellation.
+async fn wait_for_worker(
+    client: &Client,
+    me: &OwnerIdentity,
+    name: &ScheduleName,
+    is_shown: impl Fn(Option<&RecordedSchedule>) -> bool,
+) -> bool {
+    let deadline = Instant::now() + WORKER_WAIT;
+    while Instant::now() < deadline {
+        sleep(POLL_GAP).await;
+        let trust = trust::refresh(client, me, true).await.ok();
+        if trust.as_ref().and_then(|trust| trust.schedules()).is_some_and(|recorded| is_shown(recorded.get(name))) {
+            return true;
+        }
+    }
+    false
+}
