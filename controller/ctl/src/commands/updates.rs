@@ -88,7 +88,7 @@ enum UpdatesVerb {
 Examples:
   luciactl updates install web-1
   luciactl updates install --all --security --dry-run
-  luciactl updates install --all --only openssl,'libssl*' --restart-services
+  luciactl updates install --all --only 'openssl,libssl*' --restart-services
   luciactl updates install --label env=prod --same-as 1a2b-3c4d-5e6f --then 25% --pause 15m
   luciactl updates install --label role=web --reboot if-needed --before drain.sh --check health.sh --after undrain.sh
 

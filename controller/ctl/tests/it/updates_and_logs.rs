@@ -153,7 +153,7 @@ fn waves_are_confirmed_once_and_offline_nodes_go_last() {
             ],
         )
     };
-    let args = ["updates", "install", "--all", "--security", "--pause", "15m", "--no-wait"];
+    let args = ["updates", "install", "--all", "--security", "--latest", "--pause", "15m", "--no-wait"];
     let server = with();
     assert!(!site.on_terminal(&args, &["no"]).0 && server.requests().len() == 3);
     site.assert_refused(&["updates", "--label", "role=db", "install", "--all", "--yes"], 64, "usage");
@@ -164,7 +164,7 @@ fn waves_are_confirmed_once_and_offline_nodes_go_last() {
     let calls = server.finish();
     assert!(calls[3].body.contains(RULES));
     let screen = text.split_once("Type yes").unwrap().0;
-    assert_eq!(screen.matches("Installs security updates").count(), 1, "{text}");
+    assert_eq!(screen.matches("Installs whatever security updates").count(), 1, "{text}");
     assert!(screen.contains("wave 1: n7") && screen.contains("wave 2: n8"), "{text}");
     let drafts = parse_json::<RolloutDrafts>(&calls[3].body).with_all_bodies().drafts;
     for ((draft, call), node) in drafts.into_iter().zip(&calls[4..]).zip([&world.node, &world.other]) {

@@ -11,6 +11,7 @@ mod high_availability;
 mod integrations;
 mod join_tokens;
 mod opt_in;
+mod patch_runs;
 mod people;
 mod provisioning;
 mod quick_start;

@@ -264,7 +264,7 @@ fn packages(fleet: &mut Quickstart) {
     shorten_trials(server, "");
     for (version, fault) in [("0.5.0", "exit-at-once"), ("0.5.1", "unreadable-state")] {
         publish_agent(server, &format!("{version} {fault}"));
-        let code = order(fleet, "updates install --node web-1", &[]);
+        let code = order(fleet, "updates install --node web-1 --latest", &[]);
         assert_ends(fleet, &code, "done 1", &format!("{version} was rolled back to 0.4.0"));
         assert_settles_on(server, "0.4.0");
     }

@@ -13,7 +13,7 @@ mod runtime;
 mod scripts;
 mod stack_owners;
 mod stacks;
-mod updates;
+pub(super) mod updates;
 
 /// Each of these leaves the fleet in working order, so they share one.
 #[test]

@@ -150,13 +150,13 @@ fn lost_source_makes_updates_unknown(fleet: &Quickstart, server: &Node) {
     let shown = assert_exit(2, &fleet.site, "luciactl updates check web-1");
     assert!(shown.contains("1 unknown"), "{shown}");
     sh(&fleet.site, "luciactl why web-1 | grep 'cannot refresh'");
-    assert_ends(fleet, &order(fleet, "updates install web-1", &[]), "done 1", "cannot refresh");
+    assert_ends(fleet, &order(fleet, "updates install web-1 --latest", &[]), "done 1", "cannot refresh");
 
     // A source that has never worked leaves no old list.
     publish_packages(server, "");
     sh(server, "echo 'deb [trusted=yes] copy:/srv/never stable main' >/etc/apt/sources.list.d/never.list");
     check_updates(fleet, server);
-    let result = results(fleet, &order(fleet, "updates install web-1", &[])).remove(0);
+    let result = results(fleet, &order(fleet, "updates install web-1 --latest", &[])).remove(0);
     sh(server, "rm /etc/apt/sources.list.d/never.list");
     assert_eq!(result["status"], "failed");
 }
@@ -181,12 +181,12 @@ fn kernel_is_known_by_its_files(fleet: &Quickstart, server: &Node) {
         "have pve linux-image-tools; FILE=usr/include/vmlinux.h sample linux-image-tools 2
             mount -t tmpfs -o size=1m boot /boot; head -c 600k /dev/zero >/boot/initrd.img-6.8.12-1-pve",
     );
-    let without_kernel = results(fleet, &order(fleet, "updates install web-1", &[])).remove(0);
+    let without_kernel = results(fleet, &order(fleet, "updates install web-1 --latest", &[])).remove(0);
     publish_packages(
         server,
         &format!("sample pve 2 'Depends: {kernel}'; FILE=boot/vmlinuz-6.8.12-2 sample {kernel} 1"),
     );
-    let with_kernel = results(fleet, &order(fleet, "updates install web-1", &[])).remove(0);
+    let with_kernel = results(fleet, &order(fleet, "updates install web-1 --latest", &[])).remove(0);
     sh(server, "umount /boot");
     assert_eq!([&without_kernel["status"], &with_kernel["status"]], ["done", "refused"], "{with_kernel}");
     assert!(with_kernel["summary"]["reason"].to_string().contains("/boot has"), "{with_kernel}");
@@ -195,7 +195,7 @@ fn kernel_is_known_by_its_files(fleet: &Quickstart, server: &Node) {
 fn stuck_postinst_is_a_finding(fleet: &Quickstart, server: &Node) {
     publish_packages(server, "have stuck; POSTINST='for i in $(seq 60); do sleep 1; done' sample stuck 2");
     sh(server, "echo 2 >/etc/lucia-test-stall");
-    let code = order(fleet, "updates install web-1", &[]);
+    let code = order(fleet, "updates install web-1 --latest", &[]);
     let finding = soon(&fleet.site, "luciactl --json why web-1 | grep -o '\"[^\"]*stuck[^\"]*sleep[^\"]*\"'");
     run_printed_fix(server, &finding, "kill ");
     assert_ends(fleet, &code, "done 100", "dpkg --configure -a");
@@ -206,7 +206,7 @@ fn stuck_postinst_is_a_finding(fleet: &Quickstart, server: &Node) {
 fn failed_update_leaves_no_upgraded_package_pending(fleet: &Quickstart, server: &Node) {
     publish_packages(server, "have good bad; sample good 2; POSTINST=false sample bad 2");
     check_updates(fleet, server);
-    assert_ends(fleet, &order(fleet, "updates install web-1", &[]), "done 100", "");
+    assert_ends(fleet, &order(fleet, "updates install web-1 --latest", &[]), "done 100", "");
     let shown = soon(&fleet.site, "luciactl updates web-1 | grep -q 'dpkg --configure' && luciactl updates web-1");
     sh(server, "dpkg --purge bad");
     assert!(!shown.contains("good"), "{shown}");

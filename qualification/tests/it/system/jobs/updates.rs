@@ -1,6 +1,7 @@
 //! Update checks and installations with the real apt of both suites, from a repository that each node makes.
 
 mod kills;
+mod runs;
 mod waves;
 
 use std::time::Duration;
@@ -194,7 +195,7 @@ fn obstacles(fleet: &Quickstart, server: &Node) {
     let message = summary["message"].as_str().unwrap();
     assert_ends(fleet, &install(fleet, ""), "refused", message);
     sh(server, &format!("dpkg --audit | grep broken && {{ {}; }} && {AUDIT}", message.split('`').nth(1).unwrap()));
-    assert_ends(fleet, &install(fleet, ""), "refused", "/usr has");
+    assert_ends(fleet, &install(fleet, "--latest"), "refused", "/usr has");
 
     publish_packages(server, "sample shop 4; mount -t tmpfs -o size=4k full /var/cache/apt/archives");
     let summary = check(fleet);
@@ -229,7 +230,7 @@ fn stops_and_kills(fleet: &Quickstart, server: &Node) {
             server,
             &format!("POSTINST=\"systemctl {attack} {JOB_UNIT}; sleep 12; seq 100000\" sample libcart {version}"),
         );
-        assert_ends(fleet, &install(fleet, ""), end, "");
+        assert_ends(fleet, &install(fleet, "--latest"), end, "");
         wait_for_summary(fleet, |summary| summary["state"] == "Idle");
         eventually(server, &format!("! pgrep -x apt-get && grep {version} /etc/libcart.conf && {AUDIT}"));
     }
@@ -262,7 +263,7 @@ fn kernels_and_reboots(fleet: &mut Quickstart) {
 
     // A shutdown in the middle of dpkg waits for it.
     publish_packages(server, "POSTINST='systemctl --no-block start reboot.target; sleep 3' sample shop 7");
-    let code = install(fleet, "");
+    let code = install(fleet, "--latest");
     fleet.servers.get_mut("web-1").unwrap().follow_reboot().unwrap();
     assert_ends(fleet, &code, "done 0", "Setting up shop");
     sh(&fleet.servers["web-1"], &format!("{}; {AUDIT}", run("6.1.0-10-amd64")));

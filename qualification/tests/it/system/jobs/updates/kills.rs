@@ -10,7 +10,7 @@ use crate::system::jobs::owner::{assert_ends, on_both_suites};
 
 /// Kills both in turn, from the moment that the job starts until just after it has ended.
 fn install_under_fire(fleet: &Quickstart, version: u32, millis: u64, killed: &mut Vec<&str>) -> String {
-    let (server, code) = (&fleet.servers["web-1"], install(fleet, ""));
+    let (server, code) = (&fleet.servers["web-1"], install(fleet, "--latest"));
     let (runs, installed) =
         ("pgrep -f 'lucia-node-agent job [0-9a-f]*$'", format!("grep -x 'version {version}' /etc/slow.conf"));
     eventually(server, &format!("{runs} || {installed}"));

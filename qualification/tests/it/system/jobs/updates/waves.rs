@@ -11,7 +11,7 @@ fn broken_agent_reaches_one_node(fleet: &Quickstart) {
     shorten_trials(&fleet.servers["web-1"], "");
     publish_agent(&fleet.servers["web-1"], "0.5.0 exit-at-once");
     with_samples(&fleet.laptop, "release /tmp/release 0.5.1 exit-at-once");
-    for (command, version) in [("updates install", "0.5.0"), ("agents update /tmp/release", "0.5.1")] {
+    for (command, version) in [("updates install --latest", "0.5.0"), ("agents update /tmp/release", "0.5.1")] {
         let line = format!("luciactl {command} --all --first 1 --then 25% --pause 1s --yes; test $? = 1");
         let shown = ok(ok(fleet.as_owner(&line)).finish());
         println!("{shown}");
@@ -31,9 +31,8 @@ fn rollout_stops_after_the_wave_with_a_failure() {
             publish_packages(server, "have shop; POSTINST='test $(hostname) != web-2' sample shop 2");
         }
         let nodes: String = fleet.servers.keys().map(|name| format!(" --node {name}")).collect();
-        let line = format!(
-            "luciactl updates install{nodes} --first 1 --then 25% --pause 1s --stop-after 1 --yes; test $? = 1"
-        );
+        let line =
+            format!("luciactl updates install{nodes} --latest --then 25% --pause 1s --stop-after 1 --yes; test $? = 1");
         let shown = ok(ok(fleet.as_owner(&line)).finish());
         println!("{shown}");
         assert!(shown.rsplit_once("stopped").is_some_and(|(_, why)| why.contains("web-2")));
