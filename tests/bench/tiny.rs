@@ -56,6 +56,7 @@ test_groups!(
     agent,
     stacks,
     tokens,
+    schedules,
     backup,
     failover,
     rollback,

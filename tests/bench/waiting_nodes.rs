@@ -6,14 +6,16 @@ use std::time::Duration;
 
 use lucia_agent::client::retry;
 use lucia_daemon::backoff::Backoff;
+use lucia_daemon::clock::SystemClock;
 use lucia_proto::base::challenge::Nonce;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::{CALL_GAP, FOLLOW_UP_GAP, HEARTBEAT_INTERVAL, REQUESTS_LONG_POLL};
-use lucia_proto::base::time::UnixTime;
+use lucia_proto::base::time::{Clock as _, UnixTime};
 use lucia_proto::node::heartbeat::HeartbeatReply;
 use lucia_proto::node::results::{JobEnd, JobResult, JobSummary};
-use lucia_proto::orders::OrderId;
 use lucia_proto::orders::exchange::{NodeOutcome, OrdersReply, OrdersReport};
+use lucia_proto::orders::timetable::start_offset;
+use lucia_proto::orders::{Draft, OrderId, Schedule, SignedOrder};
 use lucia_tests::sim::{Failure, SimNode};
 use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinSet;
@@ -159,14 +161,16 @@ async fn long_poll(mut node: SimNode, number: u32, wake: &Notify, events: &Event
 
 async fn run_node(mut node: SimNode, number: u32, interval: Duration, wake: &Notify, events: &Events) {
     let mut backoff = Backoff::new(number.into());
-    let (mut pause, mut accepted) = (backoff.random_up_to(interval), None);
+    let (mut pause, mut accepted, mut run) = (backoff.random_up_to(interval), None, None::<(Instant, OrderId)>);
     while !events.is_closed() {
-        let _ = timeout(pause, wake.notified()).await;
+        let _ = timeout(run.map_or(pause, |(start, _)| pause.min(start - Instant::now())), wake.notified()).await;
+        accepted = accepted.or_else(|| run.take_if(|(start, _)| *start <= Instant::now()).map(|(_, run)| (run, true)));
         pause = match report_and_take_order(&mut node, number, accepted, events).await {
             Ok(delivered) => {
                 backoff.reset();
-                accepted = delivered;
-                if delivered.is_some() { FOLLOW_UP_GAP } else { backoff.with_jitter(interval) }
+                let first_run = delivered.as_ref().and_then(|order| first_run(order, &node.id));
+                (accepted, run) = (delivered.map(|order| (order.id(), first_run.is_none())), first_run.or(run));
+                if accepted.is_some() { FOLLOW_UP_GAP } else { backoff.with_jitter(interval) }
             }
             Err(failure) => {
                 back_off(failure, &mut backoff, events).await;
@@ -176,17 +180,27 @@ async fn run_node(mut node: SimNode, number: u32, interval: Duration, wake: &Not
     }
 }
 
-/// Sends a heartbeat, and the result of the job that it has accepted. Returns the next order.
+/// If the order sets a schedule, returns when this node starts its first run, and that run.
+fn first_run(order: &SignedOrder, node: &NodeId) -> Option<(Instant, OrderId)> {
+    let read = Draft { head_json: order.head_json.clone(), body: order.body.clone() }.parse().ok()?;
+    let schedule = Schedule::of(order.id(), read.head(), read.body())?;
+    let (times, now) = (&schedule.plan.times, SystemClock.now());
+    let due = times.runs_after(times.from).next()?;
+    let run = OrderId::from_head_json(&schedule.run(due, schedule.own_part(), vec![node.clone()]).head_json);
+    Some((Instant::now() + due.since(now) + start_offset(node, times.window()), run))
+}
+
+/// Sends a heartbeat about the order that it has accepted, and its result if that is a job. Returns the next order.
 async fn report_and_take_order(
     node: &mut SimNode,
     number: u32,
-    accepted: Option<OrderId>,
+    accepted: Option<(OrderId, bool)>,
     events: &Events,
-) -> Result<Option<OrderId>, Failure> {
+) -> Result<Option<SignedOrder>, Failure> {
     let begun = Instant::now();
-    let delivered = send_heartbeat(node, accepted, None).await?.order.map(|order| order.id());
+    let delivered = send_heartbeat(node, accepted.map(|(order, _)| order), None).await?.order;
     events.send(NodeEvent::Beat { node: number, at: Instant::now(), took: begun.elapsed() })?;
-    if let Some(order) = accepted {
+    if let Some((order, true)) = accepted {
         let summary = JobSummary { exit_code: Some(0), ..JobSummary::new(JobEnd::Done, UnixTime::EPOCH) };
         node.result(JobResult { order, summary, output: Default::default(), updates: None, log: None }).await?;
         events.send(NodeEvent::Acknowledged)?;

@@ -262,11 +262,15 @@ impl FakeController {
     }
 
     pub(crate) fn request_freshness(&self, node_id: &NodeId, random: u8) -> FreshnessRequest {
+        self.request_freshness_with(node_id, random, false)
+    }
+
+    pub(crate) fn request_freshness_with(&self, node_id: &NodeId, random: u8, with_labels: bool) -> FreshnessRequest {
         let request = FreshnessRequest {
             schema_version: Version,
             node_id: node_id.clone(),
             nonce: Nonce::from_bytes(&[random; 32]),
-            with_labels: false,
+            with_labels,
         };
         self.put_owner_file(&OwnerFile::Freshness(node_id.clone()), &request.to_bytes().unwrap());
         request

@@ -36,7 +36,7 @@ pub enum Terms {
     },
     /// Sets or revokes a state. Of two orders about one subject, the one with the later `issuedAt` wins.
     State,
-    /// One run of a schedule, which is due at `issuedAt`. Nobody signs it; see [`Schedule`](super::Schedule).
+    /// One run of a schedule, which is due at `issuedAt`. It has no signature; see [`Schedule`](super::Schedule).
     Run {
         /// The schedule.
         schedule: ScheduleName,

@@ -1,6 +1,6 @@
 //! The runs of a schedule.
 //!
-//! A run has the form of a one-time order that nobody signed: the node and the controller each derive it from the schedule.
+//! A run has the form of an unsigned one-time order: the node and the controller each derive it from the schedule.
 //! So it has an id and a code, and all that handles a job handles a run. Its authority is the schedule's.
 
 use super::Body;

@@ -9,6 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use super::recurrence::{Recurrence, format_local_time};
 use crate::base::bounded::{List, OutOfBounds, Text, ensure};
+use crate::base::digest::Digest;
+use crate::base::ids::NodeId;
 use crate::base::limits::{SCHEDULE_LIFETIME_MAX, SCHEDULE_WINDOW};
 use crate::base::text::{escape, format_duration};
 use crate::base::time::UnixTime;
@@ -17,6 +19,8 @@ use crate::base::time::UnixTime;
 pub const ZONE_OFFSETS_MAX: usize = 24;
 /// More than the days between two runs of a month, with a day's offset on each side.
 const SEARCHED_DAYS: i64 = 40;
+/// Nodes spread their starts over this long, or over a quarter of a short window.
+const SPREAD: Duration = Duration::from_secs(60);
 /// How many runs a person is shown.
 pub const RUNS_SHOWN: usize = 3;
 
@@ -59,6 +63,13 @@ pub struct Timetable {
     pub from: UnixTime,
     /// No run is due after this time.
     pub until: UnixTime,
+}
+
+/// Returns how long after its time a node starts a run without waves, so that not all start in one second.
+#[must_use]
+pub fn start_offset(node: &NodeId, window: Duration) -> Duration {
+    let share = Digest::of(node.as_str().as_bytes()).as_bytes().first().copied().unwrap_or_default();
+    Duration::from_secs(SPREAD.min(window / 4).as_secs() * u64::from(share) / 256)
 }
 
 const fn signed_seconds(time: UnixTime) -> i64 {

@@ -2,7 +2,7 @@
 //!
 //! To add one, write `scenes/NAME.rs` with a function `play`, and add its `mod` line and its row here. A scene fails unless it sees
 //! what it claims, so it is also the feature's end-to-end test. Tests play several scenes on one fleet, in the table's
-//! order, so leave the servers online and idle. Only `failover` and `restore` do not, so they come last and have their own tests.
+//! order, so leave the servers online and idle. Only `schedule`, `failover` and `restore` do not, so they come last and have their own tests.
 
 mod agent_update;
 mod alerts;
@@ -12,6 +12,7 @@ mod logs;
 mod provisioning;
 mod restart;
 pub mod restore;
+pub mod schedule;
 mod scripts;
 mod stacks;
 mod updates;
@@ -57,6 +58,7 @@ pub const SCENES: &[Scene] = &[
     Scene::new("stacks", "Deploy a Compose stack, and see a broken image rolled back", Stage::Quickstart(stacks::play)),
     Scene::new("join-token", "Boot a server that joins by itself, with cloud-init and a token", Stage::Quickstart(join_token::play)),
     Scene::new("provisioning", "Boot servers from one image, which join and get Choria credentials", Stage::Quickstart(provisioning::play)),
+    Scene::new("schedule", "Sign a patch schedule, and see its second run stop at a broken service", Stage::Quickstart(schedule::play)),
     Scene::new("failover", "Kill the active controller during a rollout, and see a standby finish it", Stage::Quickstart(failover::play)),
     Scene::new("restore", "Destroy the site's host, and restore it from a backup on another", Stage::Quickstart(restore::play)),
     Scene::new("ssh", "Give a directory user an SSH key, log in, and revoke the key", Stage::Directory),

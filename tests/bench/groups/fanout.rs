@@ -53,11 +53,21 @@ pub(crate) fn measure(bin: &Path, size: Size, figures: &mut Figures) -> Result<(
 
 /// Runs a script on every node as the owner bob. luciactl exits with 0 only if it has succeeded on all of them.
 pub(super) async fn exec_on_all(site: &Site, nodes: &mut WaitingNodes, count: u32) -> Result<OrderRun, Failure> {
+    exec_with_options(site, nodes, count, String::new()).await
+}
+
+/// The same with further options, separated by spaces.
+pub(super) async fn exec_with_options(
+    site: &Site,
+    nodes: &mut WaitingNodes,
+    count: u32,
+    options: String,
+) -> Result<OrderRun, Failure> {
     let (program, begun) = (site.bin.join("luciactl"), Instant::now());
     let [config, passphrase] = ["bob/luciactl.toml", "bob/passphrase"].map(|file| site.file(file));
     let exec = spawn_blocking(move || {
         let args = ["--config", &config, "--passphrase-file", &passphrase, "exec", "--all", "--yes", "-c", "uptime"];
-        run_within(&program, &args, SLOW_COMMAND)
+        run_within(&program, &Vec::from_iter(args.into_iter().chain(options.split_whitespace())), SLOW_COMMAND)
     });
     Ok(tokio::try_join!(nodes.follow_order(usize::try_from(count)?, begun), async { exec.await? })?.0)
 }

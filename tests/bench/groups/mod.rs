@@ -14,6 +14,7 @@ mod provisioning;
 mod register;
 mod rollback;
 mod scale;
+mod schedules;
 mod ssh;
 mod stacks;
 mod started;
@@ -41,7 +42,7 @@ pub(crate) struct Group {
     measure: fn(bin: &Path, Size, &mut Figures) -> Result<(), Failure>,
 }
 
-pub(crate) const GROUPS: [Group; 21] = [
+pub(crate) const GROUPS: [Group; 22] = [
     Group { name: "ssh", is_default: true, measure: ssh::measure },
     Group { name: "fanout", is_default: true, measure: fanout::measure },
     Group { name: "ctl", is_default: true, measure: ctl::measure },
@@ -52,6 +53,7 @@ pub(crate) const GROUPS: [Group; 21] = [
     Group { name: "agent", is_default: true, measure: agent::measure },
     Group { name: "stacks", is_default: true, measure: stacks::measure },
     Group { name: "tokens", is_default: true, measure: tokens::measure },
+    Group { name: "schedules", is_default: true, measure: schedules::measure },
     Group { name: "backup", is_default: false, measure: backup::measure },
     Group { name: "failover", is_default: false, measure: failover::measure },
     Group { name: "rollback", is_default: false, measure: rollback::measure },

@@ -113,7 +113,7 @@ fn verify_and_update_memory(
     let former_names = context.records.unused_former_names(node);
     // The ledger decides between state orders. The memory would refuse all but one of those that set a large schedule.
     let no_memory = OrderMemory::starting_at(UnixTime::EPOCH);
-    let (kept, memory) = if head.kind.is_state() { (Some(memory), &no_memory) } else { (None, memory) };
+    let (unchanged, memory) = if head.kind.is_state() { (Some(memory), &no_memory) } else { (None, memory) };
     let checker = CheckContext {
         actor: Actor::Worker,
         policy: &context.config.order_policy,
@@ -128,7 +128,7 @@ fn verify_and_update_memory(
     };
     let mut next = memory.clone();
     let order = signed.verify(&checker).and_then(|verified| next.record_for_execution(verified));
-    order.map(|order| (order, kept.cloned().unwrap_or(next))).map_err(|refusal| {
+    order.map(|order| (order, unchanged.cloned().unwrap_or(next))).map_err(|refusal| {
         let memory = signed.memory_with_refusal(&checker, &refusal);
         (refusal, memory.map(Box::new))
     })

@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use lucia_proto::base::digest::Digest;
 use lucia_proto::base::time::UnixTime;
+use lucia_proto::orders::timetable::start_offset;
 use lucia_proto::orders::{Draft, OrderHead, OrderId, OrderRefusal, Schedule};
 use lucia_proto::owners::schedules::{RecordedSchedule, RecordedSchedules};
 
@@ -16,8 +16,6 @@ use crate::orders::execute::{NodeContext, OrderError};
 use crate::orders::job::files::JobFiles;
 use crate::orders::record::OrderRecord;
 
-/// Nodes spread their starts over this long, or over a quarter of a short window.
-const SPREAD: Duration = Duration::from_secs(60);
 /// An answer of the worker usually arrives with the next heartbeat, well within this time.
 const USUAL_ANSWER_DELAY: Duration = Duration::from_secs(60);
 
@@ -49,12 +47,6 @@ impl OrderInbox {
     fn time_bounds(&self, since_boot: Duration) -> Option<(UnixTime, UnixTime)> {
         let earliest = self.freshness.signed_time()?.plus(since_boot.saturating_sub(self.answer_arrived_at));
         Some((earliest, self.freshness.worker_time(since_boot)?.now().plus(ROUNDING)))
-    }
-
-    fn start_offset(&self, schedule: Schedule<'_>) -> Duration {
-        let hash = Digest::of(self.node_id.as_str().as_bytes());
-        let share = hash.as_bytes().first().copied().unwrap_or_default();
-        Duration::from_secs(SPREAD.min(schedule.plan.times.window() / 4).as_secs() * u64::from(share) / 256)
     }
 
     /// Checks that the worker's last answer has this schedule as active, and that it covers this node.
@@ -110,7 +102,8 @@ impl OrderInbox {
         let Some(now) = self.time_for_runs(local_time, since_boot) else { return Ok(DueRuns::default()) };
         let (mut next_in, mut next) = (None, None);
         for schedule in self.schedules().filter(|schedule| schedule.plan.waves.is_none()) {
-            let (times, shifted) = (&schedule.plan.times, now.minus(self.start_offset(schedule)));
+            let times = &schedule.plan.times;
+            let shifted = now.minus(start_offset(&self.node_id, times.window()));
             next_in = next_in.into_iter().chain(times.runs_after(shifted).next().map(|due| due.since(shifted))).min();
             // The controller reports a run whose whole window has passed.
             let due = times.last_due(shifted).filter(|due| now <= times.window_end(*due));

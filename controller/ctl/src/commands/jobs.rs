@@ -429,7 +429,9 @@ async fn submit_stop(session: &Session, args: &StopArgs) -> Result<Vec<Draft>, F
     };
     // A code is short enough to forge a decoy for, but the decoy would lack an owner's signature.
     let check_signed = |view: &DraftView| {
-        let is_signed = sign::valid_signatures(view, &trust.roster).next().is_some();
+        // No owner signs a schedule's run, and a controller can prevent those anyway.
+        let is_signed =
+            read.head().schedule().is_some() || sign::valid_signatures(view, &trust.roster).next().is_some();
         let is_refused = view.signatures.is_empty() || (args.yes && !is_signed);
         if is_refused { Err(JobOrderError::Unsigned(code.clone())) } else { Ok(is_signed) }
     };

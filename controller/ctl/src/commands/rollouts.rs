@@ -62,8 +62,10 @@ pub(super) async fn cancel_rollout(session: &Session, args: CancelArgs) -> Resul
         }
         view => (view?, None),
     };
-    let is_stack = view.waves.iter().any(|wave| wave.kind.is_state() && wave.kind.is_job());
-    if is_stack && sign_cancellations(session, code, &view).await? > 0 {
+    let typed: DraftView = client.call(PeopleCall::Draft, code).await?;
+    // A schedule's run ends with its window, whatever its kind.
+    let is_stack = typed.draft.parse().is_ok_and(|read| read.head().kind.is_job() && read.head().not_after().is_none());
+    if is_stack && sign_cancellations(session, code, typed, &view).await? > 0 {
         (view, refusal) = (fetch_as_rollout(client, code).await?, None);
     }
     refusal.map_or(Ok(()), Err)?;
@@ -88,7 +90,12 @@ async fn fetch_as_rollout(client: &Client, code: &VerificationCode) -> Result<Ro
 }
 
 /// Signs a cancellation for each wave that some node could still accept, unless it has one. Returns how many.
-async fn sign_cancellations(session: &Session, code: &VerificationCode, view: &RolloutView) -> Result<usize, Failure> {
+async fn sign_cancellations(
+    session: &Session,
+    code: &VerificationCode,
+    typed: DraftView,
+    view: &RolloutView,
+) -> Result<usize, Failure> {
     let client = &session.client;
     let me = session.require_owner("the controller has stopped the waves, but signing their cancellation")?;
     let known = state_orders::fetch_and_resend(client, me).await?;
@@ -97,7 +104,6 @@ async fn sign_cancellations(session: &Session, code: &VerificationCode, view: &R
         wave.nodes.iter().any(|node| matches!(node.stage, NodeStage::Waiting | NodeStage::Skipped))
             && !known.iter().any(|one| one.is_verified && one.body == cancellation)
     };
-    let typed: DraftView = client.call(PeopleCall::Draft, code).await?;
     let waves = rollout::fetch_waves(client, me, code, &typed.draft, is_wanted).await?;
     let waves = match waves {
         Some((_, waves)) => waves,

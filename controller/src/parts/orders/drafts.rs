@@ -126,7 +126,7 @@ fn check_draft(draft: &Draft, roster: &VerifiedRoster, now: UnixTime) -> Result<
         Terms::Revision { .. } => {
             Err(order_refusal(OrderCode::NotPossible, "an order cannot set all keys of an account"))
         }
-        Terms::Run { .. } => Err(order_refusal(OrderCode::NotPossible, "nobody signs the run of a schedule")),
+        Terms::Run { .. } => Err(order_refusal(OrderCode::NotPossible, "the run of a schedule cannot be signed")),
         Terms::Once { .. } | Terms::State => Ok(()),
     }
 }

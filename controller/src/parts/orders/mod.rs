@@ -51,7 +51,7 @@ use crate::store::results::ResultStore;
 use crate::store::table::{CachedTable, StatesRow};
 use book::OrderBook;
 use delivery::{DeliveryState, OwnerQuery};
-use schedule_views::ScheduleMemo;
+use schedules::ScheduleMemo;
 use states::NodeReports;
 
 pub(super) use job_note::{JobNote, ReportedJobEnd};

@@ -1,7 +1,7 @@
 //! An order's state and who it waits for, as pure functions of the order, the existing nodes and the time.
 //!
 //! An order of a kind that the worker carries out goes to the worker first, and no further if the worker refuses it.
-//! Nodes come next, except that a revocation waits for nobody. The controller's only step is to keep a clone, as soon as the worker has recorded that decision. A
+//! Nodes come next, except that a revocation waits for no one. The controller's only step is to keep a clone, as soon as the worker has recorded that decision. A
 //! removal is finished when the register no longer lists its node, however long that takes.
 
 use std::time::Duration;

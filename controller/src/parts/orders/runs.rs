@@ -260,9 +260,9 @@ impl Orders {
             recent.filter_map(|due| derive_run(order, due, None, vec![node.clone()])).find(|run| run.id == id)
         };
         let is_self_started = |order: &&TrackedOrder| order.as_schedule().is_some_and(|it| it.plan.waves.is_none());
-        let held = book.all().filter(is_self_started).filter(|order| order.was_accepted_by(node, now));
+        let accepted = book.all().filter(is_self_started).filter(|order| order.was_accepted_by(node, now));
         let found =
-            held.filter_map(|order| Some((order, derive(order)?))).map(|(order, run)| (order.clone(), run)).next();
+            accepted.filter_map(|order| Some((order, derive(order)?))).map(|(order, run)| (order.clone(), run)).next();
         let Some((order, run)) = found else { return Ok(()) };
         let due = run.head.issued_at;
         let planned =

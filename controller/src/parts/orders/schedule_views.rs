@@ -13,7 +13,7 @@ use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::PENDING_ORDERS_LISTED_MAX;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::agent::SupportedKinds;
-use lucia_proto::orders::{OrderCode, OrderId, OrderKind};
+use lucia_proto::orders::{OrderCode, OrderKind};
 use lucia_proto::owners::roster::VerifiedRoster;
 use lucia_proto::register::Register;
 
@@ -25,17 +25,6 @@ use crate::lock::lock;
 
 /// The failed runs are computed again after this many seconds, even if no order has changed.
 const REFRESH_SECONDS: u64 = 10;
-
-/// What is costly to derive from the schedules, with the inputs that it was derived from.
-#[derive(Debug, Default)]
-pub(super) struct ScheduleMemo {
-    /// The register's change count and the orders for which labeled nodes were last looked for.
-    pub(super) labeled_for: (u64, Vec<OrderId>),
-    /// The book's change count and the period of `failed_runs`.
-    judged_for: (u64, u64),
-    /// So that a node's diagnosis does not lock the book.
-    failed_runs: BTreeMap<NodeId, Vec<FailedRun>>,
-}
 
 impl Orders {
     /// Returns every schedule that is not canceled.

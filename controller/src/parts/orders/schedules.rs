@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lucia_people::api::schedules::ScheduleState;
+use lucia_people::api::schedules::{FailedRun, ScheduleState};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::labels::Labels;
 use lucia_proto::base::limits::ORDER_NODES_MAX;
@@ -14,6 +14,17 @@ use lucia_proto::owners::schedules::ScheduleName;
 use lucia_proto::register::Register;
 
 use super::progress::{TrackedOrder, check_signers_authorized, is_successful};
+
+/// What is costly to derive from the schedules, with the inputs that it was derived from.
+#[derive(Debug, Default)]
+pub(super) struct ScheduleMemo {
+    /// The register's change count and the orders for which labeled nodes were last looked for.
+    pub(super) labeled_for: (u64, Vec<OrderId>),
+    /// The book's change count and the period of `failed_runs`.
+    pub(super) judged_for: (u64, u64),
+    /// So that a node's diagnosis does not lock the book.
+    pub(super) failed_runs: BTreeMap<NodeId, Vec<FailedRun>>,
+}
 
 /// The orders and runs of a schedule that is not canceled.
 pub(super) struct ScheduleOrders<'a> {
@@ -130,8 +141,8 @@ impl<'a> ScheduleOrders<'a> {
             (nodes != *added).then(|| {
                 let (mut next, is_gone) = ((*order).clone(), |id: &NodeId| added.contains(id) && !nodes.contains(id));
                 next.row.nodes.retain(|outcome| !is_gone(&outcome.node_id));
-                let kept = order.head.nodes.iter().filter(|id| !is_gone(id));
-                next.head.nodes = Vec::from_iter(BTreeSet::from_iter(kept.chain(&nodes).cloned()));
+                let staying = order.head.nodes.iter().filter(|id| !is_gone(id));
+                next.head.nodes = Vec::from_iter(BTreeSet::from_iter(staying.chain(&nodes).cloned()));
                 next.row.added_nodes = nodes;
                 next
             })

@@ -6,8 +6,11 @@ use lucia_proto::files::owner_queue::{
     OwnerFile, REGISTER_CONTENT_FILE, REGISTER_FILE, RemovalAnswerFile, RemovalFile,
 };
 use lucia_proto::node::removal::{RemovalNotice, Withdrawal};
-use lucia_proto::orders::{Body, DismissNode, LabelNodes, OrderCode};
+use lucia_proto::orders::{
+    Body, DismissNode, Draft, LabelNodes, OrderCode, OrderHead, OrderKind, ScheduleOrder, ScheduleStop, Terms,
+};
 use lucia_proto::register::{AccessState, Authority, Register, SignedRegister, VerifiedRegister};
+use lucia_proto::test_support::OrderWorld;
 
 use super::orders::remove_body;
 use super::*;
@@ -139,4 +142,34 @@ fn owner_labels_members_and_dismisses_removed_nodes() {
     story.remove(1, NOW);
     assert_eq!([refusal(&label, 3), refusal(&dismiss, 4)], [Some(OrderCode::NotPossible), None]);
     assert_eq!(story.access(&node), Some(AccessState::Dismissed));
+}
+
+#[test]
+fn worker_time_lists_current_schedules_except_for_removed_nodes() {
+    let (story, node) = (Story::with_owner_and_nodes(), TestNode::new(1));
+    let submit = |body: Body, second| {
+        let head = OrderHead::parse(&story.by_alice(&node, &remove_body(&node), 0).head_json).unwrap();
+        let head = OrderHead { kind: body.kind(), issued_at: NOW.minus(secs(second)), terms: Terms::State, ..head };
+        story.controller.submit_order(&signed(&Draft::new(head, &body).unwrap(), &[&super::owners::alice()]));
+        story.run_cycle(NOW);
+    };
+    let paused = |random, with_labels| {
+        story.controller.request_freshness_with(&node.node_id, random, with_labels);
+        story.run_cycle(NOW);
+        let answer = story.controller.freshness(&node.node_id).unwrap().answer.unverified_answer().unwrap();
+        answer.schedules.map(|all| Vec::from_iter(all.values().map(|one| one.paused)))
+    };
+    let set = || OrderWorld::new(NOW).body(OrderKind::Schedule);
+    let stop = |stop| Body::Schedule(ScheduleOrder { name: "weekly".parse().unwrap(), plan: None, stop: Some(stop) });
+    submit(set(), 9);
+    assert_eq!([paused(1, true), paused(2, false)], [Some(vec![false]), None]);
+    submit(stop(ScheduleStop::Pause), 8);
+    assert_eq!(paused(3, true), Some(vec![true]));
+    submit(stop(ScheduleStop::Cancel), 6);
+    submit(set(), 7);
+    assert_eq!(paused(4, true), Some(vec![]));
+    submit(set(), 5);
+    assert_eq!(paused(5, true), Some(vec![false]));
+    story.remove(1, NOW);
+    assert_eq!(paused(6, true), Some(vec![]));
 }

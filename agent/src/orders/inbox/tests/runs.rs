@@ -109,7 +109,7 @@ impl Scheduled {
 }
 
 #[test]
-fn run_starts_within_a_minute_of_its_time_once_and_only_in_its_window() {
+fn run_starts_promptly_once_and_only_in_its_window() {
     let mut story = Scheduled::hourly();
     assert_eq!(story.tick_at(due(1).minus(Duration::from_secs(1))), []);
     let wait =
@@ -150,7 +150,7 @@ fn run_is_missed_while_the_last_one_goes_on() {
 }
 
 #[test]
-fn each_run_checks_the_signer_and_the_policy_for_both_kinds() {
+fn each_run_checks_the_signer_and_both_kinds_rules() {
     let mut story = Scheduled::hourly();
     story.tick_at(due(1).plus(MINUTE));
     for (policy, expected) in
@@ -185,7 +185,7 @@ fn label_schedule_follows_the_workers_word_for_the_labels() {
 }
 
 #[test]
-fn stop_ends_a_schedule_even_if_the_controller_hides_or_replays_it() {
+fn stop_ends_a_schedule_despite_hiding_and_replays() {
     type Stop = fn(&mut Scheduled);
     let stops: [Stop; 4] = [
         |story| {
@@ -220,7 +220,7 @@ fn stop_ends_a_schedule_even_if_the_controller_hides_or_replays_it() {
 }
 
 #[test]
-fn controller_can_only_say_that_it_is_a_nodes_turn_within_the_window() {
+fn controller_can_only_release_a_signed_run_in_its_window() {
     let mut story = Scheduled::new(|plan, _, _| plan.waves = Some(WAVES));
     assert_eq!(story.tick_at(due(1).plus(MINUTE)), [], "it needs the controller's word");
     let good = story.release(due(1), 1);
@@ -248,6 +248,7 @@ fn controller_can_only_say_that_it_is_a_nodes_turn_within_the_window() {
         story.node.deliver(&again);
         assert_eq!(story.queued(), []);
     }
+    story.node.acknowledge_report();
     story.go_to(due(2).plus(WINDOW));
     assert_eq!(story.node.deliver(&story.release(due(2), 1)), Some(Some(OrderCode::Expired)));
 
@@ -257,7 +258,7 @@ fn controller_can_only_say_that_it_is_a_nodes_turn_within_the_window() {
 }
 
 #[test]
-fn controller_that_holds_back_a_question_cannot_start_a_run_early() {
+fn delayed_worker_time_starts_no_run_early() {
     let mut story = Scheduled::hourly();
     story.go_to(due(1).minus(10 * MINUTE));
     story.node.inbox.refresh_worker_time();
@@ -269,7 +270,7 @@ fn controller_that_holds_back_a_question_cannot_start_a_run_early() {
 }
 
 #[test]
-fn crash_at_each_step_of_queueing_neither_loses_a_run_nor_doubles_it() {
+fn crash_while_queueing_neither_loses_nor_doubles_a_run() {
     for nth in 0..50 {
         let mut story = Scheduled::hourly();
         story.go_to(due(1).plus(MINUTE));

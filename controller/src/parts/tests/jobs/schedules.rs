@@ -27,6 +27,8 @@ impl JobFixture {
 
     /// Signs a schedule that is due every hour. The worker records it, and these nodes accept it.
     fn schedule(&self, nodes: &[&Machine], change: impl FnOnce(&mut SchedulePlan<Body>)) -> Draft {
+        // This publishes the register.
+        self.world.set_labels(nodes[0].id(), "env=prod");
         let draft = self.schedule_draft(nodes, |order| change(order.plan.as_mut().unwrap()));
         let id = issue_order(&self.world, &self.fleet, &draft);
         assert_eq!(self.line().state, ScheduleState::Pending);
@@ -87,7 +89,7 @@ fn own_run(schedule: &Draft, due: UnixTime, node: &Machine) -> OrderId {
 }
 
 #[test]
-fn failed_or_missed_run_is_one_alert_until_a_good_run() {
+fn bad_run_is_one_alert_until_a_good_run() {
     let story = JobFixture::new();
     let other = story.second_node();
     let schedule = story.schedule(&[&story.node, &other], |_| ());
@@ -124,7 +126,7 @@ fn failed_or_missed_run_is_one_alert_until_a_good_run() {
 }
 
 #[test]
-fn results_from_while_the_controller_was_down_are_kept() {
+fn results_from_while_the_controller_was_down_are_stored() {
     let story = JobFixture::new();
     let schedule = story.schedule(&[&story.node], |_| ());
     let ran = Vec::from_iter(
@@ -150,7 +152,7 @@ fn results_from_while_the_controller_was_down_are_kept() {
 }
 
 #[test]
-fn waves_stop_after_a_failure_and_leave_absent_nodes_for_last() {
+fn waves_stop_after_a_failure_and_absent_nodes_go_last() {
     let story = JobFixture::new();
     let nodes = story.add_nodes(3);
     let waves =
@@ -174,7 +176,6 @@ fn waves_stop_after_a_failure_and_leave_absent_nodes_for_last() {
 #[test]
 fn label_schedule_reaches_a_node_that_gets_the_label_later() {
     let story = JobFixture::new();
-    story.world.set_labels(story.node.id(), "env=prod");
     let schedule = story.schedule(&[&story.node], |plan| plan.labels = "env=prod".parse().ok());
     let new = story.second_node();
     story.world.parts.tick();
@@ -196,7 +197,7 @@ fn label_schedule_reaches_a_node_that_gets_the_label_later() {
 }
 
 #[test]
-fn stop_reaches_nodes_without_the_worker_and_a_removed_signer_is_a_finding() {
+fn stop_needs_no_worker_and_removed_signer_is_reported() {
     let mut story = JobFixture::new();
     story.schedule(&[&story.node], |_| ());
     let reply = story.beat_as(&story.node, 1, &up_to_date_report(&story.fleet));

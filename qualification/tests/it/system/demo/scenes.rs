@@ -31,7 +31,7 @@ fn type_second_block(fleet: &Quickstart) {
 
 /// The scene `ssh` needs the other fleet: `unknown_machine_becomes_a_node_in_one_command` plays it.
 /// The scene `failover` needs two servers and changes the site permanently: `guide_for_a_standby_works_as_written` plays it.
-/// So does `restore`, which `guides_for_losses_and_thefts_work_as_written` plays.
+/// So do `restore`, which `guides_for_losses_and_thefts_work_as_written` plays, and `schedule`, which `fleet_patches_itself_without_an_owner` plays.
 #[test]
 fn scenes_play_on_the_fleet_of_the_readme() {
     let helper = built_program("lucia-qualification");
@@ -47,7 +47,7 @@ fn scenes_play_on_the_fleet_of_the_readme() {
         ok(fleet.type_lines(ok(first_block(GUIDE)), Some(&screen)));
         for scene in SCENES {
             let Stage::Quickstart(play) = scene.stage else { continue };
-            if ["failover", "restore"].contains(&scene.name) {
+            if ["schedule", "failover", "restore"].contains(&scene.name) {
                 continue;
             }
             // Its Docker is that of Debian 13, and Debian 12 has no Compose 2.

@@ -17,5 +17,6 @@ mod provisioning;
 mod quick_start;
 mod reader;
 mod recovery;
+mod schedules;
 mod site_life;
 mod tpm;
