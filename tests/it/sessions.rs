@@ -282,7 +282,7 @@ async fn one_passphrase_lasts_until_the_key_is_locked() {
     let name = &names[0];
     let mut day = vec![format!("exec {name} --no-wait -c uptime"); 3];
     day.extend(vec![format!("logs {name} nginx"); 4]);
-    day.extend([format!("nodes label {name} role=web"), "updates install --all --first 1 --no-wait".to_owned()]);
+    day.extend([format!("nodes label {name} role=web"), "updates install --all --latest --no-wait".to_owned()]);
     // Without a runtime directory there is no read-only session, as under su or in a container.
     for directory in [desk.site.file("run"), String::new()] {
         desk.variables.push(("XDG_RUNTIME_DIR", directory));

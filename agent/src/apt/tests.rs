@@ -16,6 +16,33 @@ use super::{check, machine};
 use crate::host::scratch::Scratch;
 
 #[test]
+fn signed_version_must_pass_the_machines_own_pins() {
+    let policy = "\
+a:
+  Installed: 1
+  Candidate: 4
+  Version table:
+     5 100
+        100 http://mirror.example/debian trixie-backports/main amd64 Packages
+     4 500 (phased 10%)
+        500 http://mirror.example/debian trixie/main amd64 Packages
+     3 -1
+        500 http://mirror.example/debian trixie/main amd64 Packages
+     2 500
+        500 http://mirror.example/debian trixie/main amd64 Packages
+ *** 1 100
+        100 /var/lib/dpkg/status
+b:i386:
+  Installed: (none)
+  Candidate: 7
+  Version table:
+     7 500
+        500 http://mirror.example/debian trixie/main i386 Packages
+";
+    assert_eq!(super::output::parse_installable_versions(policy), [("a", "2"), ("a", "4"), ("b:i386", "7")].into());
+}
+
+#[test]
 fn versions_and_kernels_are_in_debians_order() {
     let rising =
         "1~~ 1~~a 1~ 1 1-1~bpo1 1-1 1-1+deb12u9 1-1+deb12u10 1-2 1a 1+b 1.0 1.9 1.10 99999999999999999999999 1:0";

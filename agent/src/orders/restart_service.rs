@@ -11,7 +11,7 @@ use lucia_proto::orders::{RestartService, ServiceName};
 use tokio::time::{Instant, sleep};
 
 use super::job::process::{JobProcess, RunAsJob};
-use super::job::steps::{StepError, failed, read_baseline, require_no_regression, wait_for_health};
+use super::job::steps::{RunError, failed, read_baseline, require_no_regression, wait_for_health};
 use crate::host::command::isolated_command;
 use crate::owners::policy;
 use crate::systemd::dbus::{ServiceState, Systemd};
@@ -54,8 +54,8 @@ impl RunAsJob for RestartService {
             let found = wait_for_health(process, others, Duration::ZERO, OTHERS_LIMIT).await;
             return Ok(Some(match found.and_then(|regressions| require_no_regression(process, &regressions)) {
                 Ok(()) => restarted,
-                Err(StepError::Failed(why)) => failed(process, &why, None),
-                Err(StepError::Interrupted) => process.build_summary(JobEnd::Stopped),
+                Err(RunError::Failed(why)) => failed(process, &why, None),
+                Err(RunError::Interrupted) => process.build_summary(JobEnd::Stopped),
             }));
         };
         append_last_lines(process, &service.id).await;

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use super::job::process::{JobProcess, RunAsJob};
 use super::job::progress::RunStep;
 use super::job::step_script::require_runnable;
-use super::job::steps::{self, StepError, failed, with_note};
+use super::job::steps::{self, RunError, failed, with_note};
 use crate::apt::check::{are_lists_newer_than, refresh_lists_if_due};
 use crate::apt::output::{diff_packages, first_names, to_plain_ascii, values_with_prefix};
 use crate::apt::plan::{AptSurvey, UpgradePlan, installed_packages, run_with_timeout, services_to_restart};
@@ -136,13 +136,13 @@ fn plan_installation(root: &Root, order: &InstallUpdates) -> Result<(AptSurvey, 
 async fn run_before_and_plan_again(
     order: &InstallUpdates,
     process: &mut JobProcess,
-) -> Result<DownloadedPlan, StepError> {
+) -> Result<DownloadedPlan, RunError> {
     steps::run_before(process, &order.steps).await?;
     match download_packages(order, process).await {
         Ok(Ok(download)) => Ok(download),
-        Ok(Err(JobSummary { end: JobEnd::Stopped, .. })) => Err(StepError::Interrupted),
-        Ok(Err(_)) => Err(StepError::Failed(DOWNLOAD_FAILED.to_owned())),
-        Err(error) => Err(StepError::Failed(error_chain(&*error))),
+        Ok(Err(JobSummary { end: JobEnd::Stopped, .. })) => Err(RunError::Interrupted),
+        Ok(Err(_)) => Err(RunError::Failed(DOWNLOAD_FAILED.to_owned())),
+        Err(error) => Err(RunError::Failed(error_chain(&*error))),
     }
 }
 

@@ -14,7 +14,7 @@ use lucia_proto::node::agent::supported_features;
 use lucia_proto::node::heartbeat::Heartbeat;
 use lucia_proto::node::report::{BodyCall, BodyProof, Purpose};
 use lucia_proto::node::requests::{RequestsReply, RequestsReport};
-use lucia_proto::orders::{OrderId, OrderKind};
+use lucia_proto::orders::{Body, Draft, OrderId, OrderKind};
 use lucia_proto::test_support::OrderWorld;
 use serde_json::{Value, json};
 
@@ -200,4 +200,14 @@ fn scripts_and_output_are_hidden_from_viewers_and_tokens() {
     );
     let restart = PeopleCall::Draft.path_for(&sign(&site, &world, OrderKind::Restart).verification_code());
     assert_eq!(call(&site, &world.victor, "GET", &restart, "").status, 200);
+    let steps = json!({"check": {"interpreter": "sh", "script": SCRIPT}});
+    for (kind, body) in [
+        (OrderKind::Restart, json!({"anyway": false, "steps": steps})),
+        (OrderKind::InstallUpdates, json!({"scope": "all", "heldToo": false, "steps": steps})),
+    ] {
+        let draft = Draft::new(world.head(kind), &Body::parse(kind, &body.to_string()).unwrap()).unwrap();
+        assert_eq!(site.operator_call("POST", PeopleCall::AddDraft.path(), &json!(draft).to_string()).status, 200);
+        let path = PeopleCall::Draft.path_for(&OrderId::from_head_json(&draft.head_json).verification_code());
+        assert_eq!([&world.victor, &world.bob].map(|who| shows(call(&site, who, "GET", &path, ""))), [false, true]);
+    }
 }

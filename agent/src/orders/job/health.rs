@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_earlier_run_broke_counts_until_it_is_stopped_or_ignored() {
+    fn earlier_breakage_counts_until_it_is_stopped_or_ignored() {
         let (name, failed) = ("shop/web-1", "container web-1 of stack shop has failed");
         for (state, ignored, expected) in
             [("f", "other", failed), ("s", "other", ""), ("f", "shop", ""), ("f", "web-*", ""), ("f", "*", "")]

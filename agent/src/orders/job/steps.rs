@@ -39,7 +39,7 @@ const SHUTDOWN: Duration = Duration::from_secs(120);
 const NAMED_MAX: usize = 4;
 
 /// Why a step did not succeed.
-pub(in crate::orders) enum StepError {
+pub(in crate::orders) enum RunError {
     Failed(String),
     /// The job's unit is being stopped.
     Interrupted,
@@ -83,8 +83,8 @@ pub(in crate::orders) async fn end_interrupted(process: &JobProcess) -> Option<J
     Some(JobSummary { reason: Message::from_str_lossy(&reason), ..process.build_summary(JobEnd::Stopped) })
 }
 
-async fn pause(process: &mut JobProcess, time: Duration) -> Result<(), StepError> {
-    if process.wait_for_stop_signal(time).await { Err(StepError::Interrupted) } else { Ok(()) }
+async fn pause(process: &mut JobProcess, time: Duration) -> Result<(), RunError> {
+    if process.wait_for_stop_signal(time).await { Err(RunError::Interrupted) } else { Ok(()) }
 }
 
 /// Runs a script. Says how it ended, unless it succeeded.
@@ -93,16 +93,16 @@ async fn run_script(
     script: &StepScript,
     label: &str,
     limit: Duration,
-) -> Result<Option<String>, StepError> {
+) -> Result<Option<String>, RunError> {
     let ended = run_step_script(process, script, label, limit).await;
-    let ended = ended.map_err(|error| StepError::Failed(format!("a script was not run: {}", error_chain(&*error))))?;
+    let ended = ended.map_err(|error| RunError::Failed(format!("a script was not run: {}", error_chain(&*error))))?;
     if ended.succeeded() {
         return Ok(None);
     }
     // A stop reaches the script's scope and this process at the same time.
     pause(process, POLL / 4).await?;
     Ok(Some(match (ended.end, ended.exit_code) {
-        (JobEnd::Stopped, _) => return Err(StepError::Interrupted),
+        (JobEnd::Stopped, _) => return Err(RunError::Interrupted),
         (JobEnd::TimedOut, _) => "ran out of time".to_owned(),
         (_, Some(code)) => format!("exited with code {code}"),
         (_, None) => "was killed, for example at its memory limit".to_owned(),
@@ -110,21 +110,21 @@ async fn run_script(
 }
 
 /// Runs `--before`, if there is one.
-pub(in crate::orders) async fn run_before(process: &mut JobProcess, steps: &RunSteps) -> Result<(), StepError> {
+pub(in crate::orders) async fn run_before(process: &mut JobProcess, steps: &RunSteps) -> Result<(), RunError> {
     let Some(script) = &steps.before else { return Ok(()) };
     process.append_output_line("Running --before.");
     try_record(process, RunStep::Before);
     let problem = run_script(process, script, "before", step_time(steps)).await?;
-    problem.map_or(Ok(()), |how| Err(StepError::Failed(format!("--before {how}"))))
+    problem.map_or(Ok(()), |how| Err(RunError::Failed(format!("--before {how}"))))
 }
 
 /// Ends a run that has changed nothing since `--before` began. `--after` undoes that script, if the node is healthy.
 pub(in crate::orders) async fn abandon(
     process: &mut JobProcess,
     steps: &RunSteps,
-    error: StepError,
+    error: RunError,
 ) -> Option<JobSummary> {
-    let StepError::Failed(why) = error else { return end_interrupted(process).await };
+    let RunError::Failed(why) = error else { return end_interrupted(process).await };
     let outcome = with_note(failed(process, &why, None), Some("Nothing was changed"));
     if steps.after.is_none() {
         return Some(outcome);
@@ -186,9 +186,9 @@ pub(in crate::orders) async fn clear_for_reboot(process: &JobProcess) -> Result<
 }
 
 /// Reboots. Unless `anyway`, it first waits for what that would cut off.
-async fn reboot(process: &mut JobProcess, steps: &RunSteps, anyway: bool) -> Result<(), StepError> {
+async fn reboot(process: &mut JobProcess, steps: &RunSteps, anyway: bool) -> Result<(), RunError> {
     let not_rebooted =
-        |error: Failure| StepError::Failed(format!("the node was not rebooted: {}", error_chain(&*error)));
+        |error: Failure| RunError::Failed(format!("the node was not rebooted: {}", error_chain(&*error)));
     // From here on the daemon starts no other job.
     process.record_step(RunStep::Reboot).map_err(not_rebooted)?;
     let deadline = Instant::now() + step_time(steps);
@@ -209,19 +209,19 @@ pub(in crate::orders) async fn wait_for_health(
     baseline: HealthBaseline,
     settle: Duration,
     limit: Duration,
-) -> Result<Regressions, StepError> {
+) -> Result<Regressions, RunError> {
     let times = HealthTimes { settle, patience: shortened_for_tests("health-patience", PATIENCE), limit };
     let (mut watch, began) = (HealthWatch::new(baseline, times), Instant::now());
     loop {
         let sample = HealthSample::take(&process.root).await;
         // What a shutdown has stopped is not broken.
         if Systemd::is_shutting_down().await {
-            return Err(StepError::Interrupted);
+            return Err(RunError::Interrupted);
         }
         match sample.map(|sample| watch.observe(&sample, began.elapsed())) {
             Ok(Some(regressions)) => return Ok(regressions),
             Err(error) if began.elapsed() >= limit => {
-                return Err(StepError::Failed(format!("the node's health is unknown: {}", error_chain(&*error))));
+                return Err(RunError::Failed(format!("the node's health is unknown: {}", error_chain(&*error))));
             }
             Ok(None) | Err(_) => pause(process, POLL).await?,
         }
@@ -232,15 +232,15 @@ pub(in crate::orders) async fn wait_for_health(
 pub(in crate::orders) fn require_no_regression(
     process: &mut JobProcess,
     regressions: &Regressions,
-) -> Result<(), StepError> {
+) -> Result<(), RunError> {
     describe_regressions(regressions).for_each(|line| process.append_output_line(&format!("Not healthy: {line}.")));
     let more = regressions.len().saturating_sub(NAMED_MAX);
     let named = describe_regressions(regressions).take(NAMED_MAX).chain((more > 0).then(|| format!("and {more} more")));
     let reason = format!("no longer healthy: {}", Vec::from_iter(named).join(", "));
-    if regressions.is_empty() { Ok(()) } else { Err(StepError::Failed(reason)) }
+    if regressions.is_empty() { Ok(()) } else { Err(RunError::Failed(reason)) }
 }
 
-async fn repeat_check(process: &mut JobProcess, script: &StepScript, limit: Duration) -> Result<(), StepError> {
+async fn repeat_check(process: &mut JobProcess, script: &StepScript, limit: Duration) -> Result<(), RunError> {
     process.append_output_line("Running --check.");
     let (deadline, mut attempt) = (Instant::now() + limit, 0_u32);
     loop {
@@ -248,13 +248,13 @@ async fn repeat_check(process: &mut JobProcess, script: &StepScript, limit: Dura
         let left = deadline.duration_since(Instant::now());
         let Some(how) = run_script(process, script, &format!("check-{attempt}"), left).await? else { return Ok(()) };
         if Instant::now() + CHECK_GAP + POLL >= deadline {
-            return Err(StepError::Failed(format!("--check did not succeed in {} s: it {how}", limit.as_secs())));
+            return Err(RunError::Failed(format!("--check did not succeed in {} s: it {how}", limit.as_secs())));
         }
         pause(process, CHECK_GAP).await?;
     }
 }
 
-async fn verify(process: &mut JobProcess, steps: &RunSteps, has_changed: bool) -> Result<(), StepError> {
+async fn verify(process: &mut JobProcess, steps: &RunSteps, has_changed: bool) -> Result<(), RunError> {
     try_record(process, RunStep::Verify);
     let (baseline, settle) = (process.progress().baseline.clone(), if has_changed { SETTLE } else { Duration::ZERO });
     let regressions = wait_for_health(process, baseline, settle, step_time(steps)).await?;
@@ -269,14 +269,14 @@ async fn verify(process: &mut JobProcess, steps: &RunSteps, has_changed: bool) -
     }
 }
 
-async fn run_after(process: &mut JobProcess, script: &StepScript, limit: Duration) -> Result<(), StepError> {
+async fn run_after(process: &mut JobProcess, script: &StepScript, limit: Duration) -> Result<(), RunError> {
     process.append_output_line("Running --after.");
     // Without this record, a crash would repeat the script.
     let recorded = process.record_step(RunStep::After);
     recorded
-        .map_err(|error| StepError::Failed(format!("cannot record the job's progress: {}", error_chain(&*error))))?;
+        .map_err(|error| RunError::Failed(format!("cannot record the job's progress: {}", error_chain(&*error))))?;
     let problem = run_script(process, script, "after", limit).await?;
-    problem.map_or(Ok(()), |how| Err(StepError::Failed(format!("--after {how}"))))
+    problem.map_or(Ok(()), |how| Err(RunError::Failed(format!("--after {how}"))))
 }
 
 /// What the result says of a node that stays as `--before` has left it.
@@ -305,8 +305,8 @@ pub(in crate::orders) async fn conclude(
     let mut note = note;
     match ended {
         Ok(()) => {}
-        Err(StepError::Interrupted) => return end_interrupted(process).await,
-        Err(StepError::Failed(why)) => {
+        Err(RunError::Interrupted) => return end_interrupted(process).await,
+        Err(RunError::Failed(why)) => {
             // In front, because a long reason is cut at its end.
             let why = Vec::from_iter([why.as_str()].into_iter().chain(note.take())).join(". ");
             summary = failed(process, &why, Some(&summary));
@@ -323,8 +323,8 @@ pub(in crate::orders) async fn reboot_or_conclude(
 ) -> Option<JobSummary> {
     match reboot(process, steps, anyway).await {
         Ok(()) => None,
-        Err(StepError::Interrupted) => end_interrupted(process).await,
-        Err(StepError::Failed(why)) => {
+        Err(RunError::Interrupted) => end_interrupted(process).await,
+        Err(RunError::Failed(why)) => {
             process.progress_mut().outcome = Some(failed(process, &why, process.progress().outcome.as_ref()));
             conclude(process, steps, true).await
         }

@@ -21,6 +21,7 @@ mod marks;
 mod orders;
 mod over_ssh;
 mod page;
+mod patch_runs;
 mod preflight;
 mod register;
 mod server;

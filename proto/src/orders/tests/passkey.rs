@@ -43,6 +43,24 @@ fn passkey_signs_only_kinds_the_roster_allows() {
     assert_refused(&order, &world.check_context(KIND), OrderCode::PageNotAllowed);
 }
 
+#[test]
+fn passkey_for_updates_signs_no_script_and_no_reboot() {
+    let (mut world, kind) = (world(), OrderKind::InstallUpdates);
+    world.change_roster(|roster| roster.page_kinds = vec![kind].into());
+    for (member, is_refused) in [
+        (r#""only":["zsh"]"#, false),
+        (r#""reboot":"always""#, true),
+        (r#""restartServices":true"#, true),
+        (r#""steps":{"after":{"interpreter":"sh","script":"aWQ="}}"#, true),
+    ] {
+        let body = Body::parse(kind, &format!(r#"{{"scope":"all","heldToo":false,{member}}}"#)).unwrap();
+        let draft = Draft::new(world.head(kind), &body).unwrap();
+        let order = world.signed(&draft, vec![world.alice.sign_with_passkey(&draft, &OrderWorld::origin())]);
+        let refusal = order.verify(&world.check_context(kind)).err().map(|refusal| refusal.code());
+        assert_eq!(refusal, is_refused.then_some(OrderCode::PageNotAllowed), "{member}");
+    }
+}
+
 type Change = dyn Fn(&mut String, &mut Vec<u8>);
 
 #[test]
