@@ -218,10 +218,8 @@ fn update_what_is_left(process: &mut JobProcess) {
 async fn finish_run(order: &InstallUpdates, process: &mut JobProcess, has_packages: bool) -> Option<JobSummary> {
     let reboots =
         order.reboot.is_some_and(|rule| rule == RebootRule::Always || machine::is_reboot_required(&process.root));
-    // A stop has waited for dpkg. It prevents any further change, but not the checks after a shutdown.
     if process.has_ignored_stop() && (reboots || order.restart_services || order.steps.has_scripts()) {
-        let _ = Systemd::is_shutting_down().await.then(|| process.record_step(RunStep::Verify));
-        return steps::end_interrupted(process).await;
+        return obey_ignored_stop(process).await;
     }
     if reboots {
         // A reboot would interrupt the trial of an agent that apt has just installed.
@@ -235,7 +233,18 @@ async fn finish_run(order: &InstallUpdates, process: &mut JobProcess, has_packag
         return steps::reboot_or_conclude(process, &order.steps, false).await;
     }
     let has_restarted = order.restart_services && restart_services(order, process).await;
+    if process.has_ignored_stop() && order.steps.has_scripts() {
+        return obey_ignored_stop(process).await;
+    }
     steps::conclude(process, &order.steps, has_packages || has_restarted).await
+}
+
+/// A stop that had to wait prevents any further change. After a shutdown, the job goes on with its checks.
+async fn obey_ignored_stop(process: &mut JobProcess) -> Option<JobSummary> {
+    if Systemd::is_shutting_down().await {
+        steps::try_record(process, RunStep::Verify);
+    }
+    steps::end_interrupted(process).await
 }
 
 /// Restarts the services that use old libraries, and returns whether there were any.

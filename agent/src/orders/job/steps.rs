@@ -67,7 +67,7 @@ pub(in crate::orders) fn with_note(summary: JobSummary, note: Option<&str>) -> J
 }
 
 /// Records a step that need not be on the disk for the job to go on: without it, a crash only ends the job as lost.
-fn try_record(process: &mut JobProcess, step: RunStep) {
+pub(in crate::orders) fn try_record(process: &mut JobProcess, step: RunStep) {
     if let Err(error) = process.record_step(step) {
         tracing::warn!("cannot record the job's progress: {}", error_chain(&*error));
     }
@@ -290,7 +290,7 @@ pub(in crate::orders) async fn conclude(
     steps: &RunSteps,
     has_changed: bool,
 ) -> Option<JobSummary> {
-    let (ended, note) = match (verify(process, steps, has_changed).await, &steps.after) {
+    let (ended, mut note) = match (verify(process, steps, has_changed).await, &steps.after) {
         (Ok(()), Some(script)) => {
             let ended = run_after(process, script, step_time(steps)).await;
             let note = ended.is_ok().then_some("the node is healthy, and --after has run");
@@ -302,7 +302,6 @@ pub(in crate::orders) async fn conclude(
     let (outcome, now) = (process.progress().outcome.as_ref(), process.build_summary(JobEnd::Done));
     let exit_code = outcome.map_or(Some(0), |outcome| outcome.exit_code);
     let mut summary = JobSummary { exit_code, reason: outcome.and_then(|outcome| outcome.reason.clone()), ..now };
-    let mut note = note;
     match ended {
         Ok(()) => {}
         Err(RunError::Interrupted) => return end_interrupted(process).await,
