@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use super::job::process::{JobProcess, RunAsJob};
 use super::job::progress::RunStep;
 use super::job::step_script::require_runnable;
-use super::job::steps::{self, StepError, failed, with_note};
+use super::job::steps::{self, RunError, failed, with_note};
 use crate::apt::check::{are_lists_newer_than, refresh_lists_if_due};
 use crate::apt::output::{diff_packages, first_names, to_plain_ascii, values_with_prefix};
 use crate::apt::plan::{AptSurvey, UpgradePlan, installed_packages, run_with_timeout, services_to_restart};
@@ -136,13 +136,13 @@ fn plan_installation(root: &Root, order: &InstallUpdates) -> Result<(AptSurvey, 
 async fn run_before_and_plan_again(
     order: &InstallUpdates,
     process: &mut JobProcess,
-) -> Result<DownloadedPlan, StepError> {
+) -> Result<DownloadedPlan, RunError> {
     steps::run_before(process, &order.steps).await?;
     match download_packages(order, process).await {
         Ok(Ok(download)) => Ok(download),
-        Ok(Err(JobSummary { end: JobEnd::Stopped, .. })) => Err(StepError::Interrupted),
-        Ok(Err(_)) => Err(StepError::Failed(DOWNLOAD_FAILED.to_owned())),
-        Err(error) => Err(StepError::Failed(error_chain(&*error))),
+        Ok(Err(JobSummary { end: JobEnd::Stopped, .. })) => Err(RunError::Interrupted),
+        Ok(Err(_)) => Err(RunError::Failed(DOWNLOAD_FAILED.to_owned())),
+        Err(error) => Err(RunError::Failed(error_chain(&*error))),
     }
 }
 
@@ -218,10 +218,8 @@ fn update_what_is_left(process: &mut JobProcess) {
 async fn finish_run(order: &InstallUpdates, process: &mut JobProcess, has_packages: bool) -> Option<JobSummary> {
     let reboots =
         order.reboot.is_some_and(|rule| rule == RebootRule::Always || machine::is_reboot_required(&process.root));
-    // A stop has waited for dpkg. It prevents any further change, but not the checks after a shutdown.
     if process.has_ignored_stop() && (reboots || order.restart_services || order.steps.has_scripts()) {
-        let _ = Systemd::is_shutting_down().await.then(|| process.record_step(RunStep::Verify));
-        return steps::end_interrupted(process).await;
+        return obey_ignored_stop(process).await;
     }
     if reboots {
         // A reboot would interrupt the trial of an agent that apt has just installed.
@@ -235,7 +233,18 @@ async fn finish_run(order: &InstallUpdates, process: &mut JobProcess, has_packag
         return steps::reboot_or_conclude(process, &order.steps, false).await;
     }
     let has_restarted = order.restart_services && restart_services(order, process).await;
+    if process.has_ignored_stop() && order.steps.has_scripts() {
+        return obey_ignored_stop(process).await;
+    }
     steps::conclude(process, &order.steps, has_packages || has_restarted).await
+}
+
+/// A stop that had to wait prevents any further change. After a shutdown, the job goes on with its checks.
+async fn obey_ignored_stop(process: &mut JobProcess) -> Option<JobSummary> {
+    if Systemd::is_shutting_down().await {
+        steps::try_record(process, RunStep::Verify);
+    }
+    steps::end_interrupted(process).await
 }
 
 /// Restarts the services that use old libraries, and returns whether there were any.
