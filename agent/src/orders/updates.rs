@@ -31,6 +31,8 @@ use crate::systemd::job::{JobLimits, Sandbox};
 /// Longer than a trial of the agent.
 const TRIAL_WAIT: Duration = Duration::from_secs(900);
 const LOCK_WAIT: Duration = Duration::from_secs(600);
+/// An order without versions refreshes older lists first, or a weekly run could be a week late with a fix.
+const LISTS_CURRENT_FOR: Duration = Duration::from_secs(3600);
 /// Checks refresh the lists once a day, so lists this old have missed a refresh.
 const LISTS_OUTDATED_AFTER: Duration = Duration::from_secs(48 * 3600);
 /// Only the download has a time limit.
@@ -120,6 +122,10 @@ async fn download_packages(
 
 fn plan_installation(root: &Root, order: &InstallUpdates) -> Result<(AptSurvey, UpgradePlan), Failure> {
     let read = || AptSurvey::read(root).and_then(|survey| survey.plan_upgrade(root, order).map(|plan| (survey, plan)));
+    if order.versions.is_none() && !are_lists_newer_than(root, LISTS_CURRENT_FOR) {
+        // A failure is reported at the end, after installing what the old lists offer.
+        let _ = refresh_lists_if_due(root, true);
+    }
     let first = read()?;
     if !order.exact || first.1.missed.is_empty() {
         return Ok(first);

@@ -150,7 +150,7 @@ fn worker_time_lists_current_schedules_except_for_removed_nodes() {
     let submit = |body: Body, second| {
         let head = OrderHead::parse(&story.by_alice(&node, &remove_body(&node), 0).head_json).unwrap();
         let head = OrderHead { kind: body.kind(), issued_at: NOW.minus(secs(second)), terms: Terms::State, ..head };
-        story.controller.submit_order(&signed(&Draft::new(head, &body).unwrap(), &[&super::owners::alice()]));
+        story.controller.submit_order(&crate::fixture::signed(&Draft::new(head, &body).unwrap(), &[&owners::alice()]));
         story.run_cycle(NOW);
     };
     let paused = |random, with_labels| {
