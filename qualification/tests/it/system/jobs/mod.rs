@@ -10,6 +10,7 @@ mod owner;
 mod real_servers;
 mod restarts;
 mod runtime;
+mod schedules;
 mod scripts;
 mod stack_owners;
 mod stacks;
