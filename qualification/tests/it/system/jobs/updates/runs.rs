@@ -7,6 +7,7 @@ use serde_json::json;
 
 use super::{JOB_UNIT, check, install, join_members, publish_packages};
 use crate::fleet::{eventually, sh};
+use crate::system::jobs::agent_updates::{publish_agent, shorten_trials};
 use crate::system::jobs::owner::{assert_ends, luciactl, on_both_suites, order};
 
 fn installed(server: &Node, pattern: &str) -> String {
@@ -132,5 +133,19 @@ fn a_run_installs_only_what_was_signed_and_repeats_nothing() {
             story(fleet, &fleet.servers["web-1"]);
         }
         restarts_name_what_they_break(fleet);
+    });
+}
+
+#[test]
+fn new_agent_is_confirmed_before_the_reboot_and_finishes_it() {
+    on_both_suites("update-agent-run", 1, |fleet| {
+        shorten_trials(&fleet.servers["web-1"], "");
+        publish_agent(&fleet.servers["web-1"], "0.5.0");
+        let code = install(fleet, &format!("--latest --reboot always{}", write_scripts(fleet, ["", "", ""])));
+        eventually(&fleet.site, "luciactl agents | grep web-1 | grep 0.5.0");
+        fleet.servers.get_mut("web-1").unwrap().follow_reboot().unwrap();
+        assert_ends(fleet, &code, "done 0", "rebooted");
+        assert_eq!(take_steps(&fleet.servers["web-1"]), "1 before 1 check 1 after");
+        eventually(&fleet.site, "luciactl agents | grep '0.5.0 confirmed'");
     });
 }
