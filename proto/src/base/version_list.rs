@@ -100,10 +100,10 @@ impl From<VersionList> for String {
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct PackageVersions {
     /// Of packages that a node has, such as `libssl3,openssl=3.5.4-1 zsh=5.9-4`.
-    #[cfg_attr(feature = "test-support", schemars(with = "crate::base::bounded::Text<0, 32768>"))]
+    #[cfg_attr(feature = "test-support", schemars(with = "String"))]
     pub upgrades: VersionList,
     /// Of new packages that those need, in the same form.
-    #[cfg_attr(feature = "test-support", schemars(with = "crate::base::bounded::Text<0, 32768>"))]
+    #[cfg_attr(feature = "test-support", schemars(with = "String"))]
     pub additions: VersionList,
 }
 

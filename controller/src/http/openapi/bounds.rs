@@ -68,6 +68,11 @@ pub(super) fn member_bound(type_name: &str, key: &str) -> Option<Value> {
         ("ProgressView", "nodes") => items(ORDER_NODES_MAX),
         ("UpdatesView" | "RolloutForm", "nodes") => items(MACHINES_MAX),
         ("Updates", "packages") => items(UPDATE_PACKAGES_MAX),
+        ("PackageVersions", "upgrades" | "additions") => {
+            let (name, version) = ("[A-Za-z0-9][A-Za-z0-9+._:-]{0,99}", "[A-Za-z0-9][A-Za-z0-9+.~:-]{0,99}");
+            let group = format!("{name}(,{name})*={version}");
+            json!({"maxLength": ORDER_BODY_MAX, "pattern": format!("^({group}( {group})*)?$")})
+        }
         ("UpdatesLine", "otherUpgraders") => items(4),
         ("HistoryView", "points") => items(lucia_people::api::history::POINTS_MAX),
         ("RolloutView", "waves") => items(lucia_people::api::waves::ROLLOUT_NODES_MAX),

@@ -210,6 +210,7 @@ fn fleet_views() -> Vec<Sample> {
                 "serverTime": AT, "next": "web-1",
                 "agents": [{
                     "nodeId": ID, "hostname": "web-1", "version": "0.2.0", "release": HASH, "packageVersion": "0.1.0", "hasInvalidPolicy": true,
+                    "lacksPatchRuns": true,
                     "lastUpdate": agent_update(), "isRemoved": true,
                     "kinds": [{"kind": "ssh-key", "carried": true, "rule": "two-owners"}],
                 }],
@@ -404,6 +405,7 @@ fn jobs() -> Vec<Sample> {
     let result = json!({"order": HASH, "summary": summary, "output": output, "log": log, "updates": {
         "upgraded": changed, "added": changed, "keptBack": list_of_one(json!({"name": "a", "why": "held"})),
         "configFiles": list_of_one("/etc/a.dpkg-dist"), "servicesToRestart": list_of_one("a"), "restartRequired": true,
+        "restartedServices": list_of_one("a"), "versions": {"upgrades": "a,b=1:2-3 c=4", "additions": "d=5"},
     }});
     let line =
         json!({"name": "id", "interpreter": "sh", "sha256": HASH, "bytes": 3, "savedAt": AT, "savedBy": "owner:alice"});
@@ -482,6 +484,7 @@ fn updates() -> Value {
         "detail": {
             "listsFrom": AT, "keptBack": list_of_one(json!({"name": "a", "why": "held"})), "servicesToRestart": list_of_one("a"),
             "newerKernel": "6.12", "otherUpgraders": ["unattended-upgrades"], "gaps": gaps(),
+            "offer": {"digest": HASH, "uncounted": [{"name": "a", "candidate": "2", "security": true, "isNew": true, "needsHeldToo": true}]},
         },
     })
 }
@@ -501,6 +504,7 @@ fn maintenance() -> Vec<Sample> {
     let line = json!({
         "nodeId": ID, "hostname": "web-1", "state": "Online", "activity": "Idle", "checkedAt": AT, "count": 1,
         "securityCount": 1, "keptBack": 1, "restartRequired": true, "otherUpgraders": ["a"], "message": "a", "gaps": gaps(),
+        "offer": HASH,
     });
     vec![
         Sample::new::<UpdatesView>("UpdatesView", json!({"serverTime": AT, "nodes": [line]})),
