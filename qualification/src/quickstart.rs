@@ -101,7 +101,7 @@ impl Quickstart {
                     terminal.answer(PASSPHRASE)?;
                     login = Some((terminal.read_fingerprint("fingerprint ")?, terminal));
                 }
-                Actor::Person if line.contains(" machines approve") => approval = Some(self.as_owner(&line)?),
+                Actor::Person if line.contains(" machines approve") => approval = Some((self.as_owner(&line)?, line)),
                 Actor::Person => show(who, self.as_owner(&line)?)?,
                 Actor::Node if line.contains(" join ") => {
                     let (mut joins, mut screens) = (Vec::new(), BTreeMap::new());
@@ -110,9 +110,19 @@ impl Quickstart {
                         screens.insert(name.clone(), join.read_fingerprint("Fingerprint:")?);
                         joins.push(join);
                     }
-                    let mut terminal = approval.take().ok_or_else(out_of_order)?;
-                    let signed = answer_approval_prompts(&mut terminal, &screens)?;
-                    show(Actor::Person, terminal)?;
+                    let (mut terminal, approve) = approval.take().ok_or_else(out_of_order)?;
+                    let mut signed = start;
+                    // It asks only about the servers that have arrived, so a slow one needs the command again.
+                    for _ in 0..screens.len() {
+                        signed = answer_approval_prompts(&mut terminal, &screens)?;
+                        let text = terminal.finish()?;
+                        screen.inspect(|screen| screen.print_entry(Actor::Person, abridged(&text)));
+                        screens.retain(|name, _| !text.contains(&format!("{name}{FINGERPRINT_PROMPT}")));
+                        if screens.is_empty() {
+                            break;
+                        }
+                        terminal = self.as_owner(&approve)?;
+                    }
                     joins.into_iter().try_for_each(|join| show(who, join))?;
                     self.figures.admission = signed.elapsed();
                 }
