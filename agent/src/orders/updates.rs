@@ -71,7 +71,7 @@ impl RunAsJob for InstallUpdates {
         let outcome = install_packages(download, self, process).await;
         Ok(match outcome {
             Ok(outcome) => {
-                process.progress_mut().outcome = Some(outcome);
+                process.progress.outcome = Some(outcome);
                 finish_run(self, process, has_packages).await
             }
             Err(end) => Some(with_note(end, steps::skipped_after_note(&self.steps))),
@@ -224,7 +224,7 @@ fn update_what_is_left(process: &mut JobProcess) {
 async fn finish_run(order: &InstallUpdates, process: &mut JobProcess, has_packages: bool) -> Option<JobSummary> {
     let reboots =
         order.reboot.is_some_and(|rule| rule == RebootRule::Always || machine::is_reboot_required(&process.root));
-    if process.has_ignored_stop() && (reboots || order.restart_services || order.steps.has_scripts()) {
+    if process.has_ignored_stop && (reboots || order.restart_services || order.steps.has_scripts()) {
         return obey_ignored_stop(process).await;
     }
     if reboots {
@@ -239,7 +239,7 @@ async fn finish_run(order: &InstallUpdates, process: &mut JobProcess, has_packag
         return steps::reboot_or_conclude(process, &order.steps, false).await;
     }
     let has_restarted = order.restart_services && restart_services(order, process).await;
-    if process.has_ignored_stop() && order.steps.has_scripts() {
+    if process.has_ignored_stop && order.steps.has_scripts() {
         return obey_ignored_stop(process).await;
     }
     steps::conclude(process, &order.steps, has_packages || has_restarted).await
@@ -270,8 +270,8 @@ async fn restart_services(order: &InstallUpdates, process: &mut JobProcess) -> b
     let mut command = isolated_command("/usr/bin/timeout");
     command.arg(order.steps.seconds_per_step().to_string()).args(["/bin/systemctl", "try-restart", "--"]).args(&names);
     if !process.run_uninterrupted(command).await.is_ok_and(|ended| ended.succeeded()) {
-        let outcome = failed(process, "not every service could be restarted", process.progress().outcome.as_ref());
-        process.progress_mut().outcome = Some(outcome);
+        let outcome = failed(process, "not every service could be restarted", process.progress.outcome.as_ref());
+        process.progress.outcome = Some(outcome);
     }
     if let Some(result) = process.updates_mut() {
         result.restarted_services = Some(names.into_iter().filter_map(to_plain_ascii).collect());

@@ -39,7 +39,7 @@ problems! {
 }
 
 // The arguments that choose nodes, the same in every command. A doc comment here would become their help.
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 pub(crate) struct NodeChoice {
     /// The nodes, by hostname, id or verification code. Separate several with commas.
     #[arg(value_name = "NODES")]

@@ -198,7 +198,7 @@ impl<'a> OrderPage<'a> {
         };
         let has_files = !read.body().files().is_empty();
         let form_link = match read.body() {
-            // The forms have no fields for the other members, and must not drop them unnoticed.
+            // The link must not drop a member unnoticed.
             Body::InstallUpdates(install) if !install.needs_patch_runs() => {
                 Some(format!("/updates#scope={}&held-too={}", install.scope, install.held_too))
             }
@@ -253,19 +253,10 @@ impl<'a> OrderPage<'a> {
         Some((link, pluralize(nodes.len() as u64, "node")))
     }
 
-    /// Whether an owner can retry its rollout, but it has members that no form has.
-    fn is_retried_without_form(&self) -> bool {
-        let rollout = self.job.as_ref().and_then(|job| job.rollout.as_ref());
-        self.form_link.is_none()
-            && matches!(self.order.kind, OrderKind::InstallUpdates | OrderKind::Restart)
-            && self.frame.user_is_owner()
-            && rollout.is_some_and(|all| all.retry_plan().is_some())
-    }
-
-    /// Whether an owner can retry its rollout, but only with files that the page does not have.
+    /// Whether an owner can retry its rollout, but no form has its files or all its members.
     fn is_retried_with_luciactl(&self) -> bool {
         let rollout = self.job.as_ref().and_then(|job| job.rollout.as_ref());
-        self.has_files
+        self.form_link.is_none()
             && self.order.kind.can_retry()
             && self.frame.user_is_owner()
             && rollout.is_some_and(|all| all.retry_plan().is_some())

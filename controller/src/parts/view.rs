@@ -199,10 +199,7 @@ impl Parts {
     /// Returns the findings that become alerts, so that the connector and Prometheus agree. Blocks on the disk.
     pub fn fleet_readings(&self) -> FleetReadings {
         let now = self.clock.now();
-        // A run is part of its schedule's alert.
-        let drafts = self
-            .orders
-            .list_matching(|_, head| head.schedule().is_none() && now.since(head.issued_at) < FAILURE_SHOWN_FOR);
+        let drafts = self.orders.list_matching(|_, head| now.since(head.issued_at) < FAILURE_SHOWN_FOR);
         let failed = failed_jobs_by_node(&drafts, now);
         let node = |row: ServerRow| {
             let (line, updates) = (&row.line, row.software.as_ref().map(|software| &software.updates));

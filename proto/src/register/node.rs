@@ -7,6 +7,7 @@ use crate::base::labels::Labels;
 use crate::base::names::{Hostname, JoinTokenName};
 use crate::base::time::UnixTime;
 use crate::files::journal::EventActor;
+use crate::orders::Schedule;
 use crate::owners::owner::OwnerName;
 use crate::pki::key::Fingerprint;
 
@@ -126,6 +127,12 @@ impl AccessState {
 }
 
 impl RegisteredNode {
+    /// Returns whether it is one of the schedule's nodes now.
+    #[must_use]
+    pub fn is_covered_by(&self, schedule: Schedule<'_>) -> bool {
+        self.is_managed() && schedule.covers(&self.id(), self.labels.as_ref().unwrap_or(&Labels::default()))
+    }
+
     /// Returns its id.
     #[must_use]
     pub fn id(&self) -> NodeId {

@@ -65,9 +65,10 @@ pub struct JobProcess {
     file: JobFile,
     output: OutputBuffer,
     stop: Signal,
-    has_ignored_stop: bool,
-    /// It reaches the file with the next step.
-    progress: RunProgress,
+    /// Whether the unit was stopped during [`Self::run_uninterrupted`].
+    pub has_ignored_stop: bool,
+    /// How far this and earlier processes of the job have come. [`Self::record_step`] stores it.
+    pub progress: RunProgress,
 }
 
 impl JobProcess {
@@ -120,27 +121,10 @@ impl JobProcess {
         self.files.write(self.job.order, &self.file)
     }
 
-    /// Returns how far this and earlier processes of the job have come.
-    #[must_use]
-    pub const fn progress(&self) -> &RunProgress {
-        &self.progress
-    }
-
-    /// See [`Self::record_step`].
-    pub const fn progress_mut(&mut self) -> &mut RunProgress {
-        &mut self.progress
-    }
-
     /// Returns whether an earlier process of the job has made its change, so that only the checks are left.
     #[must_use]
     pub const fn is_resumed(&self) -> bool {
         self.progress.resumes > 0
-    }
-
-    /// Returns whether the unit was stopped during [`Self::run_uninterrupted`].
-    #[must_use]
-    pub const fn has_ignored_stop(&self) -> bool {
-        self.has_ignored_stop
     }
 
     /// Records that this job must be finished from now on. See [`JobFile::is_committed`].

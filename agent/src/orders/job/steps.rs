@@ -75,7 +75,7 @@ pub(in crate::orders) fn try_record(process: &mut JobProcess, step: RunStep) {
 
 /// Ends a job whose unit is being stopped, unless it can go on after the shutdown.
 pub(in crate::orders) async fn end_interrupted(process: &JobProcess) -> Option<JobSummary> {
-    let progress = process.progress();
+    let progress = &process.progress;
     if progress.can_resume(true) && Systemd::is_shutting_down().await {
         return None;
     }
@@ -130,7 +130,7 @@ pub(in crate::orders) async fn abandon(
         return Some(outcome);
     }
     record_baseline(process, steps).await;
-    process.progress_mut().outcome = Some(outcome);
+    process.progress.outcome = Some(outcome);
     conclude(process, steps, false).await
 }
 
@@ -153,7 +153,7 @@ pub(in crate::orders) async fn read_baseline(
 /// Remembers what is healthy. This follows `--before`, which may stop services that only `--after` starts.
 pub(in crate::orders) async fn record_baseline(process: &mut JobProcess, steps: &RunSteps) {
     let broken = JobFiles::open_or_create(&process.root).map(|files| files.read_broken()).unwrap_or_default();
-    process.progress_mut().baseline = read_baseline(process, &broken, &steps.ignore_unhealthy).await;
+    process.progress.baseline = read_baseline(process, &broken, &steps.ignore_unhealthy).await;
     try_record(process, RunStep::Change);
 }
 
@@ -256,7 +256,7 @@ async fn repeat_check(process: &mut JobProcess, script: &StepScript, limit: Dura
 
 async fn verify(process: &mut JobProcess, steps: &RunSteps, has_changed: bool) -> Result<(), RunError> {
     try_record(process, RunStep::Verify);
-    let (baseline, settle) = (process.progress().baseline.clone(), if has_changed { SETTLE } else { Duration::ZERO });
+    let (baseline, settle) = (process.progress.baseline.clone(), if has_changed { SETTLE } else { Duration::ZERO });
     let regressions = wait_for_health(process, baseline, settle, step_time(steps)).await?;
     if let Err(error) = JobFiles::open_or_create(&process.root).and_then(|files| files.write_broken(regressions.keys()))
     {
@@ -299,7 +299,7 @@ pub(in crate::orders) async fn conclude(
         (Ok(()), None) => (Ok(()), steps.check.as_ref().map(|_| "--check has succeeded")),
         (Err(error), _) => (Err(error), skipped_after_note(steps)),
     };
-    let (outcome, now) = (process.progress().outcome.as_ref(), process.build_summary(JobEnd::Done));
+    let (outcome, now) = (process.progress.outcome.as_ref(), process.build_summary(JobEnd::Done));
     let exit_code = outcome.map_or(Some(0), |outcome| outcome.exit_code);
     let mut summary = JobSummary { exit_code, reason: outcome.and_then(|outcome| outcome.reason.clone()), ..now };
     match ended {
@@ -311,7 +311,7 @@ pub(in crate::orders) async fn conclude(
             summary = failed(process, &why, Some(&summary));
         }
     }
-    Some(with_note(with_note(summary, process.progress().has_rebooted.then_some("the machine has rebooted")), note))
+    Some(with_note(with_note(summary, process.progress.has_rebooted.then_some("the machine has rebooted")), note))
 }
 
 /// Reboots, or else ends the run on the node as it is.
@@ -324,7 +324,7 @@ pub(in crate::orders) async fn reboot_or_conclude(
         Ok(()) => None,
         Err(RunError::Interrupted) => end_interrupted(process).await,
         Err(RunError::Failed(why)) => {
-            process.progress_mut().outcome = Some(failed(process, &why, process.progress().outcome.as_ref()));
+            process.progress.outcome = Some(failed(process, &why, process.progress.outcome.as_ref()));
             conclude(process, steps, true).await
         }
     }

@@ -267,13 +267,9 @@ pub(super) async fn reboot_nodes(session: &Session, args: RebootArgs) -> Result<
     old_agents.require_none()
 }
 
-/// Returns the order that the options describe.
-fn build_reboot(args: &RebootArgs) -> Result<Restart, Failure> {
-    Ok(Restart { anyway: args.anyway, steps: args.steps.to_steps()? })
-}
-
 async fn submit_reboot(session: &Session, args: &RebootArgs) -> Result<(Option<Draft>, OldAgents), Failure> {
-    let (me, order) = (session.require_owner("rebooting")?, build_reboot(args)?);
+    let (me, order) =
+        (session.require_owner("rebooting")?, Restart { anyway: args.anyway, steps: args.steps.to_steps()? });
     let mut targets = JobTargets::choose(session, me, &args.options, OrderKind::Restart).await?;
     let old_agents = if order.steps.is_default() || args.schedule.every.is_some() {
         OldAgents::default()

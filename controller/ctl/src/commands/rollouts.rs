@@ -16,7 +16,9 @@ use lucia_proto::orders::{Body, CancelOrder, Draft, OrderCode, OrderId, Terms};
 use lucia_proto::pki::key::VerificationCode;
 
 use super::jobs::watch_job;
+use super::schedules::change::submit_run;
 use crate::client::Client;
+use crate::orders::job_targets::JobOptions;
 use crate::orders::rollout::{self, JobPlan, WaveOptions};
 use crate::orders::sign::{self, SignError};
 use crate::orders::{order, state_orders, worker_time};
@@ -159,7 +161,10 @@ async fn submit_retry(session: &Session, args: &RetryArgs) -> Result<Draft, Fail
     let view: DraftView = client.call(PeopleCall::Draft, &code).await?;
     let read = sign::parse_and_check_draft(&view.draft, &code, &me.fleet_digest())?;
     if let Some(schedule) = read.head().schedule() {
-        return Err(SignError::Run(code, schedule.clone()).into());
+        let rollout = fetch_as_rollout(client, &code).await?;
+        let left = rollout.retry_plan().ok_or(RetryError::NothingLeft(code))?;
+        let left = Some(left.nodes.iter().map(|node| node.node_id.clone()).collect());
+        return submit_run(session, schedule, JobOptions::default(), left).await;
     }
     if !read.head().kind.can_retry() {
         return Err(RetryError::NotAJob(code).into());

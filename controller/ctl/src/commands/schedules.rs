@@ -1,6 +1,6 @@
 //! `schedules`: listing them, and the verbs that change one.
 
-mod change;
+pub(super) mod change;
 
 use clap::{Args, Subcommand};
 use lucia_people::api::calls::PeopleCall;
@@ -13,7 +13,9 @@ use lucia_proto::orders::ScheduleStop;
 use lucia_proto::owners::schedules::ScheduleName;
 
 use self::change::ChangeError;
+use super::jobs::watch_job;
 use crate::orders::job_targets::JobOptions;
+use crate::orders::schedule::describe_lacking_nodes;
 use crate::orders::timetable::{ScheduleEnd, format_local_time};
 use crate::output::text::{push_field, push_optional_field};
 use crate::problem::Failure;
@@ -103,7 +105,11 @@ pub(super) async fn run_schedules(session: &Session, args: SchedulesArgs) -> Res
             let line = view.schedules.iter().find(|line| line.name == name).ok_or(ChangeError::Unknown(name))?;
             session.out.print(line, || format_schedule(line, view.server_time))
         }
-        ScheduleVerb::Run { name, options } => change::run_now(session, &name, options).await,
+        ScheduleVerb::Run { name, options } => {
+            let no_wait = options.no_wait;
+            let first_wave = change::submit_run(session, &name, options, None).await.map_err(Failure::mark_not_run)?;
+            watch_job(session, &first_wave, no_wait).await
+        }
         ScheduleVerb::Pause(one) => change::stop(session, one.name, ScheduleStop::Pause, one.yes).await,
         ScheduleVerb::Cancel(one) => change::stop(session, one.name, ScheduleStop::Cancel, one.yes).await,
         ScheduleVerb::Resume(one) => change::resume(session, &one.name, one.yes).await,
@@ -128,14 +134,14 @@ fn format_schedules(view: &SchedulesView, screen: Screen) -> String {
                 line.state.label().to_owned(),
                 if line.state == ScheduleState::Active { Tone::Plain } else { Tone::Attention },
             ),
-            plain_cell(line.kind.as_str()),
+            line.last_runs.first().map_or_else(|| plain_cell("none yet"), last_run),
+            plain_cell_or(line.next_runs.first().map(|due| format!("in {}", format_duration(due.since(now)))), "-"),
             plain_cell(escape(line.every.as_str())),
             plain_cell(line.describe_nodes()),
-            plain_cell_or(line.next_runs.first().map(|due| format!("in {}", format_duration(due.since(now)))), "-"),
-            line.last_runs.first().map_or_else(|| plain_cell("none yet"), last_run),
+            plain_cell(line.kind.as_str()),
         ]
     };
-    let heading = ["NAME", "STATE", "JOB", "EVERY", "NODES", "NEXT", "LAST RUN"];
+    let heading = ["NAME", "STATE", "LAST RUN", "NEXT", "EVERY", "NODES", "JOB"];
     let table = render_table(&heading, &Vec::from_iter(view.schedules.iter().map(row)), screen);
     let notes = view.schedules.iter().flat_map(|line| {
         let problems = line.problems(now).into_iter().map(|problem| problem.summary);
@@ -170,9 +176,7 @@ fn format_schedule(line: &ScheduleLine, now: UnixTime) -> String {
     section("Next runs", line.next_runs.iter().map(|due| format_local_time(*due, now)).collect());
     let run = |run: &RunLine| format!("{}  {}: {}", run.code, format_local_time(run.due, now), run.summary());
     section("Last runs", line.last_runs.iter().map(run).collect());
-    let more = (line.lacking.count as usize).checked_sub(line.lacking.first.len()).filter(|more| *more > 0);
-    let lacking = line.lacking.first.iter().map(|node| format!("{}: {}", node.hostname, escape(node.reason.as_str())));
-    section("Nodes that lack it", lacking.chain(more.map(|more| format!("and {more} more"))).collect());
+    section("Nodes that lack it", describe_lacking_nodes(line));
     section("Attention", line.problems(now).into_iter().map(|problem| problem.text).collect());
     out
 }

@@ -367,7 +367,9 @@ async fn submit_installation(session: &Session, args: &InstallArgs) -> Result<(O
     let mut targets = JobTargets::choose(session, me, &args.options, OrderKind::InstallUpdates).await?;
     if args.schedule.every.is_some() {
         // A schedule cannot know future versions, and waits for old agents to be updated.
-        submit_or_schedule(session, me, &targets, &args.schedule, &Body::InstallUpdates(order), "").await?;
+        let job = Body::InstallUpdates(order);
+        require_fit(&job)?;
+        submit_or_schedule(session, me, &targets, &args.schedule, &job, "").await?;
         return Ok((None, OldAgents::default()));
     }
     let old_agents = if args.latest && !order.needs_patch_runs() {

@@ -35,7 +35,7 @@ problems! {
     }
 }
 
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 pub(crate) struct JobOptions {
     #[command(flatten)]
     pub(crate) nodes: NodeChoice,

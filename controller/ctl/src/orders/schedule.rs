@@ -3,11 +3,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use lucia_people::api::calls::PeopleCall;
+use lucia_people::api::schedules::{ScheduleLine, ScheduleState, SchedulesView};
 use lucia_people::api::waves::{BadPlan, WaveRules, count_waves, plan_orders};
+use lucia_people::text::update_text::describe_unlisted_count;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::labels::Labels;
 use lucia_proto::base::limits::{ORDER_NODES_MAX, SCHEDULES_MAX, SCRIPT_MAX};
-use lucia_proto::base::text::{format_bytes, format_duration};
+use lucia_proto::base::text::{escape, format_bytes, format_duration};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::timetable::{RUNS_SHOWN, Timetable};
 use lucia_proto::orders::{
@@ -24,9 +27,12 @@ use crate::orders::job_targets::JobTargets;
 use crate::orders::sign::{self, SignError};
 use crate::orders::timetable::ScheduleOptions;
 use crate::orders::{order, state_orders, worker_time};
+use crate::output::print_note;
 use crate::problem::{FAILED, Failure, USAGE, problems};
 use crate::session::Session;
 use crate::trust::{self, POLL_GAP, WORKER_WAIT};
+
+const DELIVERY_WAIT: Duration = Duration::from_secs(5);
 
 problems! {
     /// Why a schedule was not signed, or is not confirmed.
@@ -168,6 +174,11 @@ impl ScheduleChange<'_> {
         if confirmed && !wait_for_worker(client, me, name, is_shown).await {
             return Err(ScheduleError::Unconfirmed(name.clone(), code).into());
         }
+        let line = if confirmed && stop.is_none() { wait_for_nodes(client, name).await } else { None };
+        let lacking = line.as_ref().map(describe_lacking_nodes).filter(|nodes| !nodes.is_empty());
+        if let Some(nodes) = lacking {
+            print_note(&format!("These nodes do not have it:\n  {}", nodes.join("\n  ")));
+        }
         let next_runs = Vec::from_iter(plan.iter().flat_map(|plan| plan.times.runs_after(self.date).take(RUNS_SHOWN)));
         let text = match (plan.as_ref().zip(next_runs.first()), stop) {
             _ if !confirmed => format!("Signed order {code}. To see whether it is in force: luciactl schedules\n"),
@@ -182,6 +193,25 @@ impl ScheduleChange<'_> {
         };
         session.out.print(&ScheduleReceipt { name, code, confirmed, next_runs }, || text)
     }
+}
+
+/// Returns the schedule's line once the controller shows the change and all nodes have it, or after a few seconds.
+async fn wait_for_nodes(client: &Client, name: &ScheduleName) -> Option<ScheduleLine> {
+    let deadline = Instant::now() + DELIVERY_WAIT;
+    loop {
+        let view: SchedulesView = client.call(PeopleCall::Schedules, &"").await.ok()?;
+        let line = view.schedules.iter().find(|line| line.name == *name)?;
+        if (line.state != ScheduleState::Pending && line.lacking.count == 0) || Instant::now() > deadline {
+            return Some(line.clone());
+        }
+        sleep(POLL_GAP).await;
+    }
+}
+
+/// Returns a line for each node that lacks the schedule, with the reason.
+pub(crate) fn describe_lacking_nodes(line: &ScheduleLine) -> Vec<String> {
+    let named = line.lacking.first.iter().map(|node| format!("{}: {}", node.hostname, escape(node.reason.as_str())));
+    named.chain(describe_unlisted_count(line.lacking.count, line.lacking.first.len())).collect()
 }
 
 /// The controller's word would not do, since it could hide a cancellation.

@@ -144,6 +144,7 @@ pub(crate) fn drafts_view(world: &OrderWorld, of: &[(&Draft, DraftState, Vec<Out
             handed_out: *state == DraftState::Signed,
             at: world.now,
             drafted_by: "owner:alice".parse().unwrap(),
+            schedule: None,
             stages: (outcomes.iter())
                 .map(|one| StageOnNode {
                     reason: None,

@@ -464,6 +464,7 @@ impl Orders {
                 handed_out: self.may_have_been_delivered(entry, now),
                 at: entry.row.at,
                 drafted_by: entry.row.drafted_by.clone(),
+                schedule: entry.head.schedule().cloned(),
                 outcomes: entry.outcomes(),
                 wave: self.wave_view(orders, entry, now),
             }

@@ -127,7 +127,11 @@ impl TrackedOrder {
 
     /// Whether both order the same job, by whatever command or form.
     pub(super) fn has_same_job(&self, other: &Self) -> bool {
-        (self.kind(), self.head.body_sha256) == (other.kind(), other.head.body_sha256)
+        match (&self.body, &other.body) {
+            // Their readers change with the owners.
+            (Body::Stack(own), Body::Stack(other)) => (&own.name, &own.action) == (&other.name, &other.action),
+            _ => (self.kind(), self.head.body_sha256) == (other.kind(), other.head.body_sha256),
+        }
     }
 
     pub(super) fn as_schedule(&self) -> Option<Schedule<'_>> {

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use lucia_people::api::schedules::{FailedRun, ScheduleState};
 use lucia_proto::base::ids::NodeId;
-use lucia_proto::base::labels::Labels;
 use lucia_proto::base::limits::ORDER_NODES_MAX;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::{Body, OrderId, Schedule, ScheduleStop};
@@ -55,8 +54,7 @@ impl TrackedOrder {
 }
 
 fn covers(schedule: Schedule<'_>, id: &NodeId, register: &Register) -> bool {
-    let node = register.node(id).filter(|node| node.is_managed());
-    node.is_some_and(|node| schedule.covers(id, node.labels.as_ref().unwrap_or(&Labels::default())))
+    register.node(id).is_some_and(|node| node.is_covered_by(schedule))
 }
 
 /// Returns the schedules that are not canceled, by name. The later date wins, as on the worker and on nodes.

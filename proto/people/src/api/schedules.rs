@@ -18,6 +18,7 @@ use lucia_proto::pki::key::VerificationCode;
 use serde::{Deserialize, Serialize};
 
 use crate::api::order_state::{NAMED_NODES_MAX, NodeStage};
+use crate::text::update_text::describe_unlisted_count;
 
 /// A schedule that ends within this time is a finding.
 pub const END_WARNING: Duration = Duration::from_secs(30 * 86_400);
@@ -216,10 +217,7 @@ pub struct ScheduleProblem {
 
 fn name_some<'a>(names: impl Iterator<Item = &'a Hostname>, count: u32) -> String {
     let names = Vec::from_iter(names.take(NAMED_NODES_MAX).map(Hostname::as_str));
-    match (count as usize).saturating_sub(names.len()) {
-        0 => names.join(", "),
-        more => format!("{} and {more} more", names.join(", ")),
-    }
+    names.join(", ") + &describe_unlisted_count(count, names.len()).map(|more| format!(" {more}")).unwrap_or_default()
 }
 
 impl ScheduleLine {

@@ -85,7 +85,8 @@ pub fn play(_: &Lab, fleet: &mut Quickstart, screen: &Timeline) -> io::Result<()
 pub fn start_delays(fleet: &Quickstart, name: &str) -> io::Result<Vec<f64>> {
     let view: serde_json::Value =
         serde_json::from_str(&fleet.site.shell(&format!("luciactl --json nodes show {name}"))?)?;
-    let node = view["node"]["nodeId"].as_str().and_then(|id| id.parse().ok()).ok_or(io::ErrorKind::InvalidData)?;
+    let node =
+        view.pointer("/node/nodeId").and_then(|id| id.as_str()?.parse().ok()).ok_or(io::ErrorKind::InvalidData)?;
     let offset = start_offset(&node, Duration::from_secs(60)).as_secs_f64();
     let starts = fleet.servers.get(name).ok_or(io::ErrorKind::NotFound)?.shell("cat /var/log/starts")?;
     starts.lines().map(|line| Ok(line.parse::<f64>().map_err(io::Error::other)? % 60.0 - offset)).collect()

@@ -8,13 +8,12 @@ use lucia_people::api::schedules::SchedulesView;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::ORDER_NODES_MAX;
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::orders::{Body, OrderKind, Schedule, ScheduleOrder, SchedulePlan, ScheduleStop};
+use lucia_proto::orders::{Body, Draft, OrderKind, Schedule, ScheduleOrder, SchedulePlan, ScheduleStop};
 use lucia_proto::owners::schedules::ScheduleName;
 use lucia_proto::pki::key::Base64PublicKey;
 use lucia_proto::register::{Register, RegisteredNode};
 
 use crate::client::OwnerIdentity;
-use crate::commands::jobs::watch_job;
 use crate::encryption::Readers;
 use crate::orders::job_targets::{JobOptions, JobTargets};
 use crate::orders::schedule::{ScheduleChange, next_issue_time, plan_schedule};
@@ -59,10 +58,7 @@ fn schedules_named<'a>(
 }
 
 fn covered_nodes<'a>(schedules: &'a [Schedule<'_>], register: &'a Register) -> impl Iterator<Item = NodeId> {
-    let is_covered = |node: &&RegisteredNode| {
-        let (id, labels) = (node.id(), node.labels.clone().unwrap_or_default());
-        node.is_managed() && schedules.iter().any(|schedule| schedule.covers(&id, &labels))
-    };
+    let is_covered = |node: &&RegisteredNode| schedules.iter().any(|schedule| node.is_covered_by(*schedule));
     register.members().filter(is_covered).map(RegisteredNode::id)
 }
 
@@ -103,16 +99,20 @@ async fn with_current_readers(session: &Session, me: &OwnerIdentity, job: &Body)
     Ok(Body::Stack(stack))
 }
 
-pub(super) async fn run_now(session: &Session, name: &ScheduleName, mut options: JobOptions) -> Result<(), Failure> {
+/// Signs the schedule's job as an order, and returns its first wave. `left` limits the nodes that it has by default.
+pub(in crate::commands) async fn submit_run(
+    session: &Session,
+    name: &ScheduleName,
+    mut options: JobOptions,
+    left: Option<BTreeSet<NodeId>>,
+) -> Result<Draft, Failure> {
     let me = session.require_owner("running a schedule")?;
-    let submit = async {
-        let CurrentSchedule { plan, nodes, warning, .. } = fetch_current(session, me, name, options.yes).await?;
-        options.waves.default_to(plan.waves);
-        let targets = JobTargets::choose_with_defaults(session, me, &options, plan.job.body().kind(), &nodes).await?;
-        targets.submit(session, me, plan.job.body(), &warning, &BTreeSet::new()).await
-    };
-    let first_wave = submit.await.map_err(Failure::mark_not_run)?;
-    watch_job(session, &first_wave, options.no_wait).await
+    let CurrentSchedule { plan, mut nodes, warning, .. } = fetch_current(session, me, name, options.yes).await?;
+    nodes.retain(|node| left.as_ref().is_none_or(|left| left.contains(node)));
+    options.waves.default_to(plan.waves);
+    let job = with_current_readers(session, me, plan.job.body()).await?;
+    let targets = JobTargets::choose_with_defaults(session, me, &options, job.kind(), &nodes).await?;
+    targets.submit(session, me, &job, &warning, &BTreeSet::new()).await
 }
 
 pub(super) async fn resume(session: &Session, name: &ScheduleName, assume_yes: bool) -> Result<(), Failure> {

@@ -182,8 +182,9 @@ fn job_subject(order: &DraftLine) -> String {
 #[must_use]
 pub fn failed_jobs_by_node(drafts: &[DraftLine], now: UnixTime) -> BTreeMap<&NodeId, Vec<(&DraftLine, NodeStage)>> {
     let (mut failed, mut seen) = (BTreeMap::<_, Vec<_>>::new(), BTreeSet::new());
-    // A state that has failed is a finding for as long as its node reports that.
-    for draft in drafts.iter().filter(|draft| draft.kind.is_one_time_job() && now.since(draft.at) < FAILURE_SHOWN_FOR) {
+    // A state that has failed is a finding for as long as its node reports that, and a run is one of its schedule.
+    let jobs = drafts.iter().filter(|draft| draft.kind.is_one_time_job() && draft.schedule.is_none());
+    for draft in jobs.filter(|draft| now.since(draft.at) < FAILURE_SHOWN_FOR) {
         for one in &draft.stages {
             let has_failed =
                 matches!(one.stage, NodeStage::Failed | NodeStage::Killed | NodeStage::TimedOut | NodeStage::Lost);

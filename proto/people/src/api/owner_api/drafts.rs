@@ -12,6 +12,7 @@ use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::{Actor, Draft, OrderId, OrderKind, OrderSignature};
 use lucia_proto::owners::owner::OwnerId;
+use lucia_proto::owners::schedules::ScheduleName;
 use lucia_proto::pki::key::VerificationCode;
 
 use crate::api::order_state::{DraftState, NAMED_NODES_MAX, NodeStage};
@@ -66,6 +67,9 @@ pub struct DraftLine {
     pub at: UnixTime,
     /// Who submitted it: an owner, or the operator.
     pub drafted_by: Label,
+    /// The schedule, if this is one of its runs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub schedule: Option<ScheduleName>,
     /// Its stage on each node that carries it out, once it is signed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub stages: Vec<StageOnNode>,

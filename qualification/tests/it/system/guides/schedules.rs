@@ -24,7 +24,11 @@ fn follow_the_guide(fleet: &Quickstart) {
     assert!(signed.contains("Next runs: Tue ") && signed.contains("also those that join later"), "{signed}");
     block("schedules.md#create-a-schedule/2").with("db-1", "web-2").run(alice);
     let listed = block("schedules.md#see-what-has-run").run(alice);
-    assert!(["nightly-dump", "Europe/Berlin", "env=prod (1 node)"].iter().all(|it| listed.contains(it)), "{listed}");
+    assert!(
+        ["nightly-dump", "none yet", "env=prod (1 node)"].iter().all(|it| listed.contains(it))
+            && !listed.contains("waiting"),
+        "{listed}"
+    );
     assert!(block("schedules.md#see-what-has-run/2").run(alice).contains("web-1: done"));
     alice.run("luciactl nodes label web-2 env=prod");
     eventually(
@@ -42,8 +46,8 @@ fn runs_go_on_without_the_controller(fleet: &Quickstart) {
     let (alice, server) = (owner(fleet), &fleet.servers["web-1"]);
     eventually(server, "test -s /var/log/starts");
     sh(&fleet.site, "systemctl stop lucia-controller");
-    let before = ok(start_delays(fleet, "web-1")).len();
-    eventually(server, &format!("test $(wc -l </var/log/starts) -gt {before}"));
+    let before = sh(server, "wc -l </var/log/starts");
+    eventually(server, &format!("test $(wc -l </var/log/starts) -gt {}", before.trim()));
     sh(&fleet.site, "systemctl start lucia-controller");
     eventually(&fleet.site, "test $(luciactl schedules show minutely | grep -c ': 1 done') -ge 2");
     let shown = root(&fleet.site).run("luciactl schedules show minutely | grep -m 1 ': 1 done'");
@@ -64,6 +68,16 @@ fn long_run_displaces_the_next_and_can_be_stopped(fleet: &Quickstart) {
     assert_eq!(sh(server, "cat /var/log/slow"), "started\n");
 }
 
+fn retry_of_a_failed_run_ends_its_alert(fleet: &Quickstart) {
+    eventually(&fleet.site, "luciactl alerts | grep 'schedule fragile'");
+    let why = sh(&fleet.site, "luciactl why web-1 || true");
+    assert_eq!(why.matches("luciactl orders result").count(), 1, "{why}");
+    sh(&fleet.servers["web-1"], "touch /run/mended");
+    let failed = sh(&fleet.site, "luciactl schedules show fragile | grep -m 1 ': 1 failed'");
+    assert!(owner(fleet).run(&format!("luciactl orders retry {}", last_code(&failed))).contains("web-1: done"));
+    eventually(&fleet.site, "! luciactl alerts | grep 'schedule fragile'");
+}
+
 #[test]
 fn guide_to_schedules_works_as_written() {
     after_setup("schedules", Suite::Trixie, 2, |_: &Lab, fleet| {
@@ -73,7 +87,9 @@ fn guide_to_schedules_works_as_written() {
         owner(fleet).run(
             "luciactl exec web-2 -c 'echo started >>/var/log/slow; sleep 602' --timeout 20m --every 1m --name slow",
         );
+        owner(fleet).run("luciactl exec web-1 -c 'test -e /run/mended' --every 1m --name fragile");
         follow_the_guide(fleet);
+        retry_of_a_failed_run_ends_its_alert(fleet);
         long_run_displaces_the_next_and_can_be_stopped(fleet);
         runs_go_on_without_the_controller(fleet);
     });
