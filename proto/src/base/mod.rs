@@ -5,6 +5,7 @@ pub mod bounded;
 pub mod bytes;
 pub mod challenge;
 pub mod code;
+pub mod debian_version;
 pub(crate) mod der;
 pub mod digest;
 pub mod extensions;
