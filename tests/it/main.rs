@@ -21,6 +21,7 @@ mod lapse;
 mod lost;
 mod orders;
 mod outsider;
+mod packages;
 mod provisioning;
 mod proxy;
 mod real_programs;

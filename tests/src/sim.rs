@@ -14,6 +14,7 @@ use hyper::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use lucia_proto::base::challenge::{Challenge, NEXT_CHALLENGE_HEADER, NextChallenge};
 use lucia_proto::base::digest::Digest;
+use lucia_proto::base::extensions::Extensions;
 use lucia_proto::base::ids::{BootId, NodeId, RequestId, StartId, TaskId};
 use lucia_proto::base::names::Hostname;
 use lucia_proto::calls::Endpoint;
@@ -23,6 +24,7 @@ use lucia_proto::node::first_contact::{Discovered, Installation};
 use lucia_proto::node::heartbeat::{Heartbeat, HeartbeatFields, HeartbeatReply};
 use lucia_proto::node::interface::LocalInterface;
 use lucia_proto::node::inventory::{HardwareInventory, InventoryFields};
+use lucia_proto::node::packages::{INSTALLED_PACKAGES, PackagePage};
 use lucia_proto::node::phase::MachinePhase;
 use lucia_proto::node::queries::QueryAnswer;
 use lucia_proto::node::report::{
@@ -162,6 +164,8 @@ pub struct SimNode {
     pub orders: Option<OrdersReport>,
     /// The interface that its heartbeats report.
     pub interface: Option<LocalInterface>,
+    /// The digest of the installed packages that its heartbeats report.
+    pub packages: Option<Digest>,
     target: Dialer,
     sender: SendRequest<Full<Bytes>>,
     next: Option<Challenge>,
@@ -208,6 +212,7 @@ impl SimNode {
             certificate_pem: None,
             orders: None,
             interface: None,
+            packages: None,
             target: target.clone(),
             sender: target.connect().await?,
             next: None,
@@ -357,7 +362,7 @@ impl SimNode {
     /// # Errors
     /// When it is refused.
     pub async fn result(&mut self, result: JobResult) -> Result<(), Failure> {
-        self.results(Some(result), None).await
+        self.results(Some(result), None, None).await
     }
 
     /// Answers an ask.
@@ -365,13 +370,32 @@ impl SimNode {
     /// # Errors
     /// When it is refused.
     pub async fn answer(&mut self, answer: QueryAnswer) -> Result<(), Failure> {
-        self.results(None, Some(answer)).await
+        self.results(None, Some(answer), None).await
     }
 
-    async fn results(&mut self, result: Option<JobResult>, answer: Option<QueryAnswer>) -> Result<(), Failure> {
+    /// Sends a part of its installed packages.
+    ///
+    /// # Errors
+    /// When it is refused.
+    pub async fn send_packages(&mut self, page: PackagePage) -> Result<(), Failure> {
+        self.results(None, None, Some(page)).await
+    }
+
+    async fn results(
+        &mut self,
+        result: Option<JobResult>,
+        answer: Option<QueryAnswer>,
+        packages: Option<PackagePage>,
+    ) -> Result<(), Failure> {
         let (running, results, answers) =
             (Default::default(), result.into_iter().collect(), answer.into_iter().collect());
-        let body = serde_json::to_string(&ResultsBody { start_id: self.start_id.clone(), running, results, answers })?;
+        let body = serde_json::to_string(&ResultsBody {
+            start_id: self.start_id.clone(),
+            running,
+            results,
+            answers,
+            packages,
+        })?;
         let report = BodyProof {
             node_id: self.id.clone(),
             purpose: Purpose::RequestResult,
@@ -406,6 +430,8 @@ impl SimNode {
     /// # Errors
     /// When a field is out of bounds, which does not happen.
     pub fn report(&self) -> Result<Heartbeat, Failure> {
+        let packages =
+            self.packages.iter().fold(Extensions::default(), |all, it| all.with(INSTALLED_PACKAGES, &it.to_string()));
         Ok(Heartbeat::try_from(HeartbeatFields {
             node_id: self.id.clone(),
             purpose: Purpose::Heartbeat,
@@ -433,7 +459,7 @@ impl SimNode {
             boot_id: Some(self.boot_id.clone()),
             directory: None,
             orders: self.orders.clone(),
-            extensions: self.interface.iter().fold(Default::default(), |all, own| own.add_to(all)),
+            extensions: self.interface.iter().fold(packages, |all, own| own.add_to(all)),
         })?)
     }
 

@@ -1,8 +1,10 @@
-//! apt and dpkg, for the update check and the orders that install. Each runs in a unit of its own, never in the daemon.
+//! apt and dpkg, for the update check and the orders that install. Each runs in a unit of its own, never in the daemon,
+//! which only reads dpkg's database.
 //!
 //! | module | holds |
 //! |---|---|
 //! | [`version`] | Debian's version order, and kernels |
+//! | [`installed`] | the installed packages, from dpkg's database |
 //! | [`output`] | what apt and dpkg print |
 //! | [`machine`] | locks, the age of the lists, disk space, reboots |
 //! | [`sources`] | whether the sources are those of the machine's release |
@@ -14,6 +16,7 @@
 
 pub mod check;
 pub mod debconf;
+pub mod installed;
 pub mod machine;
 pub mod output;
 pub mod plan;

@@ -24,6 +24,7 @@ use lucia_proto::node::agent::KeyStorage;
 use lucia_proto::node::agent_update::PACKAGE_VERSION;
 use lucia_proto::node::faults::{FAULTS, Faults, StateDiskFault};
 use lucia_proto::node::heartbeat::{DirectoryReport, Heartbeat, HeartbeatFields, Runtime, late_chain_value};
+use lucia_proto::node::packages::INSTALLED_PACKAGES;
 use lucia_proto::node::queries::QueryKind;
 use lucia_proto::node::removal::REMOVED;
 use lucia_proto::node::report::Purpose;
@@ -38,6 +39,7 @@ use tokio::time::{sleep, timeout};
 use super::names;
 use super::shared::{AppliedStates, DaemonState};
 use super::updates::attach_updates_that_fit;
+use crate::apt::installed::InstalledWatch;
 use crate::apt::stall;
 use crate::client::reply::LenientReply;
 use crate::client::retry;
@@ -159,6 +161,7 @@ pub struct HeartbeatLoop<'a, T> {
     /// When this machine booted, if its uptime is counted back from the controller's time.
     booted_at: Option<UnixTime>,
     name_history: names::NameHistory,
+    installed: InstalledWatch,
 }
 
 /// Why a turn's heartbeat was not sent or not accepted.
@@ -191,6 +194,7 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
             wanted_page: None,
             booted_at: None,
             name_history: names::NameHistory::EMPTY,
+            installed: InstalledWatch::UNREAD,
         }
     }
 
@@ -312,6 +316,9 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
         }
         self.shared.contact.send_replace(report.start_id.clone().filter(|_| extensions.get(REQUESTS).is_some()));
         (self.details, self.faults) = (extensions.get(DETAILS).is_some(), extensions.get(FAULTS).is_some());
+        if let Some(list) = self.installed.list().filter(|_| extensions.get(INSTALLED_PACKAGES).is_some()) {
+            self.shared.outbox.send_modify(|outbox| _ = outbox.packages.get_or_insert_with(|| (Arc::clone(list), 0)));
+        }
         let digest = report.extensions.get(STATES).and_then(|digest| digest.parse().ok());
         let wanted = digest.zip(extensions.get(STATES).and_then(|offset| offset.parse().ok()));
         let delay = self.next_delay(since_boot);
@@ -419,6 +426,11 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
             extensions = extensions.with(STATES, &states.digest.to_string());
             let wanted = self.wanted_page.filter(|(digest, _)| *digest == states.digest);
             orders.states = wanted.map(|(_, offset)| states.report.page(offset));
+        }
+        // Last, so that it is the one that is left out if the extensions are full.
+        self.installed.refresh(inbox.root());
+        if let Some(list) = self.installed.list() {
+            extensions = extensions.with(INSTALLED_PACKAGES, &list.digest().to_string());
         }
         let content = HeartbeatContent {
             details: self.details,

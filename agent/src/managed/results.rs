@@ -44,7 +44,8 @@ pub(super) async fn upload_until_fatal_error(
 ) -> String {
     let (mut outbox, mut announced) = (shared.outbox.subscribe(), Vec::new());
     loop {
-        let is_urgent = |outbox: &Outbox| !outbox.ended.is_empty() || !outbox.answers.is_empty();
+        let is_urgent =
+            |outbox: &Outbox| !outbox.ended.is_empty() || !outbox.answers.is_empty() || outbox.packages.is_some();
         let has_news =
             |outbox: &Outbox| is_urgent(outbox) || outbox.running.iter().any(|order| !announced.contains(order));
         drop(outbox.wait_for(has_news).await);
@@ -68,6 +69,8 @@ pub(super) async fn upload_until_fatal_error(
                 backoff.reset();
             }
             Ok(Err(error)) => {
+                // The controller asks again. One that was downgraded would refuse the results along with the list.
+                shared.outbox.send_modify(|outbox| outbox.packages = None);
                 shared.record_call_error("results", &error);
                 let pause = backoff.next_delay(retry::policy_for_error(&error), error.retry_after());
                 let _ = timeout(pause, shared.contact.subscribe().changed()).await;
@@ -91,12 +94,14 @@ fn next_batch(root: &Root, outbox: &Outbox, start_id: StartId) -> Result<Results
         let summary = file.summary.unwrap_or_else(|| JobSummary::new(JobEnd::Lost, at));
         results.push(JobResult { order, summary, output: file.output, updates: file.updates, log: file.log });
     }
+    let page = outbox.packages.as_ref().and_then(|(list, offset)| list.page(*offset));
     let mut room = BODY_BYTES_MAX;
     Ok(ResultsBody {
         start_id,
         running: outbox.running.iter().copied().collect(),
         results: results.into_iter().take_while(|result| try_reserve_bytes(result, &mut room)).collect(),
         answers: outbox.answers.iter().take_while(|answer| try_reserve_bytes(answer, &mut room)).cloned().collect(),
+        packages: page.filter(|page| try_reserve_bytes(page, &mut room)),
     })
 }
 
@@ -112,7 +117,12 @@ fn drop_acknowledged(
     shared: &DaemonState,
     inbox: &mut OrderInbox,
 ) -> Result<(), Failure> {
-    shared.outbox.send_modify(|outbox| outbox.answers.retain(|answer| !sent.answers.contains(answer)));
+    shared.outbox.send_modify(|outbox| {
+        outbox.answers.retain(|answer| !sent.answers.contains(answer));
+        if let Some(page) = &sent.packages {
+            outbox.packages = outbox.packages.take().filter(|_| !page.is_last).map(|(list, _)| (list, page.end()));
+        }
+    });
     for &JobResult { order, .. } in sent.results.iter() {
         if inbox.is_job_queue_full() {
             // The controller has more, once it hears that there is room.

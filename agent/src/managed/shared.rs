@@ -15,6 +15,7 @@ use lucia_proto::node::agent::KeyStorage;
 use lucia_proto::node::agent_update::LastUpdate;
 use lucia_proto::node::faults::FaultyUnits;
 use lucia_proto::node::heartbeat::{DirectoryReport, Runtime};
+use lucia_proto::node::packages::PackageList;
 use lucia_proto::node::queries::QueryAnswer;
 use lucia_proto::orders::OrderId;
 use lucia_proto::orders::status::StatusReport;
@@ -56,6 +57,8 @@ pub struct Outbox {
     pub ended: Vec<(UnixTime, OrderId)>,
     /// Answers to asks, oldest first.
     pub answers: Vec<QueryAnswer>,
+    /// The installed packages that the controller has asked for, and how many bytes of them it has.
+    pub packages: Option<(Arc<PackageList>, usize)>,
 }
 
 /// The node's status report, and the orders that had been applied when it was made.

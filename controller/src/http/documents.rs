@@ -30,11 +30,12 @@ use super::route::RouteTarget;
 use crate::page::{
     AUDIT_LIST, AccountPage, AddServerPage, AlertsPage, AuditPage, CsvChunk, CurrentUser, DraftingContext,
     JobCandidate, JobFacts, JoinTokensPage, KeysPage, ListFilter, LogsPage, MachinePage, ORDER_LIST, OrderFacts,
-    OrderPage, OrderSearch, OrdersPage, OwnersPage, PAGE_LINES, PageContext, RemovedPage, RestartPage, RunPage,
-    SchedulesPage, ScriptHeadlines, ScriptsPage, ServerFacts, ServerHistory, ServerPage, ServerQuery, ServerRecord,
-    ServersPage, SignInPage, StackOrderLine, StacksPage, UpdatesPage, acts_to_csv_chunk, render,
+    OrderPage, OrderSearch, OrdersPage, OwnersPage, PAGE_LINES, PackageHistoryPage, PackagesPage, PageContext,
+    RemovedPage, RestartPage, RunPage, SchedulesPage, ScriptHeadlines, ScriptsPage, ServerFacts, ServerHistory,
+    ServerPage, ServerQuery, ServerRecord, ServersPage, SignInPage, StackOrderLine, StacksPage, TypedFields,
+    UpdatesPage, acts_to_csv_chunk, render,
 };
-use crate::parts::{ActRange, Parts, Requester, SessionUser};
+use crate::parts::{ActRange, PackageFilter, Parts, Requester, SessionUser};
 use crate::refusal::{Refusal, error_chain};
 
 /// How many events a server's document shows.
@@ -116,6 +117,13 @@ impl PageRequest {
 
     fn server_query(&self) -> Result<Option<ServerQuery>, Refusal> {
         self.target.query.as_deref().map(|text| ServerQuery::parse(text).ok_or_else(not_found)).transpose()
+    }
+
+    /// The error says what is wrong with the fields, which the page then shows again.
+    fn package_form(&self) -> (TypedFields, Result<PackageFilter, String>) {
+        let fields = PackageFilter::fields(self.target.query.as_deref().unwrap_or_default());
+        let filter = PackageFilter::parse(&fields).map_err(|refusal| refusal.message);
+        (TypedFields(fields), filter)
     }
 
     fn search_acts(&self, parts: &Parts, limit: usize) -> Result<(ListFilter, ActsView), Refusal> {
@@ -290,6 +298,19 @@ impl PageRequest {
                     orders: &orders,
                     query: self.server_query()?,
                 })
+            }
+            Page::Packages => {
+                let (typed, filter) = self.package_form();
+                let found = (!typed.0.is_empty()).then(|| filter.map(|filter| parts.packages.search(&filter, None)));
+                render(&PackagesPage { frame: frame("Packages"), typed, found })
+            }
+            Page::PackageHistory => {
+                let (typed, filter) = self.package_form();
+                let found = match filter {
+                    Ok(filter) => Ok(parts.packages.changes(&filter)?),
+                    Err(why) => Err(why),
+                };
+                render(&PackageHistoryPage { frame: frame("Package history"), typed, found })
             }
             Page::Alerts => render(&AlertsPage {
                 frame: frame("Alerts"),

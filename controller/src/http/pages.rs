@@ -44,6 +44,8 @@ pages! {
     Scripts "/scripts" SignedIn;
     Alerts "/alerts" SignedIn;
     Updates "/updates" SignedIn;
+    Packages "/packages" SignedIn;
+    PackageHistory "/packages/history" SignedIn;
     Stacks "/stacks" SignedIn;
     Schedules "/schedules" SignedIn;
     Logs "/logs" SignedIn;

@@ -95,6 +95,8 @@ impl Route {
                         | Page::Orders
                         | Page::OrdersExport
                         | Page::Order
+                        | Page::PackageHistory
+                        | Page::Packages
                         | Page::Passkeys
                         | Page::Server
                         | Page::Servers

@@ -20,6 +20,7 @@ mod jobs;
 mod join_tokens;
 mod lists;
 mod modules;
+mod packages;
 mod passkey;
 mod servers;
 mod snapshot;

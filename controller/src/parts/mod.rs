@@ -1,6 +1,6 @@
 //! The controller's logic, in parts: `challenges`, `verifier`, `journal`, `audit`, `fleet`, `people`, `enrollment`,
-//! `long_polls`, `labels`, `removals`, `orders`, `jobs`, `join_tokens`, `provisioning`, `registration`, `scripts`, `history`, `alerts`,
-//! `failover`, `maintenance`. Each owns its locks and tables and calls only parts
+//! `long_polls`, `labels`, `removals`, `orders`, `packages`, `jobs`, `join_tokens`, `provisioning`, `registration`,
+//! `scripts`, `history`, `alerts`, `failover`, `maintenance`. Each owns its locks and tables and calls only parts
 //! before it, so a thread that holds one part's lock may only lock earlier parts.
 //!
 //! Methods that change the journal or use the enrollment queue block on the database, so they must be called where blocking
@@ -24,6 +24,7 @@ mod labels;
 mod long_polls;
 mod maintenance;
 mod orders;
+mod packages;
 mod people;
 mod provisioning;
 mod readings;
@@ -44,6 +45,7 @@ use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::time::Clock;
 use lucia_proto::files::journal::Journal;
 use lucia_proto::node::heartbeat::HeartbeatReply;
+use lucia_proto::node::packages::INSTALLED_PACKAGES;
 use lucia_proto::node::report::NodeCall;
 
 use crate::bridge::open::QueueEnds;
@@ -82,6 +84,7 @@ pub use journal::JournalStore;
 pub use labels::FleetLabels;
 pub use maintenance::Maintenance;
 pub use orders::Orders;
+pub use packages::{PackageFilter, Packages};
 pub use people::{Applicant, NewSession, OwnerCall, PasskeyStatus, People, SessionUser, VerifiedToken, WaitingPasskey};
 pub use provisioning::Provisioning;
 pub use readings::Readings;
@@ -103,6 +106,7 @@ pub struct Parts {
     pub people: Arc<People>,
     pub enrollment: Arc<Enrollment>,
     pub orders: Arc<Orders>,
+    pub packages: Arc<Packages>,
     pub jobs: Jobs,
     pub labels: Arc<FleetLabels>,
     pub join_tokens: Arc<JoinTokens>,
@@ -210,8 +214,22 @@ impl Parts {
             Arc::clone(&owner_queue),
         )
         .map_err(OpenError::Write)?;
-        let jobs =
-            Jobs::new(&foundation, Arc::clone(&audit), Arc::clone(&fleet), Arc::clone(&orders), long_polls, results);
+        let packages = Arc::new(Packages::open(
+            &foundation,
+            Arc::clone(&fleet),
+            Arc::clone(&labels),
+            Arc::clone(&orders),
+            Arc::clone(&results),
+        )?);
+        let jobs = Jobs::new(
+            &foundation,
+            Arc::clone(&audit),
+            Arc::clone(&fleet),
+            Arc::clone(&orders),
+            Arc::clone(&packages),
+            long_polls,
+            results,
+        );
         let join_tokens = Arc::new(JoinTokens::new(
             &foundation,
             Arc::clone(&people),
@@ -261,6 +279,7 @@ impl Parts {
             people,
             enrollment,
             orders,
+            packages,
             jobs,
             labels,
             join_tokens,
@@ -281,7 +300,11 @@ impl Parts {
     /// # Errors
     /// See [`Refusal`]; nothing is changed then.
     pub fn handle_heartbeat(&self, id: &NodeId, call: &NodeCall, from: IpAddr) -> Result<HeartbeatReply, Refusal> {
-        let AcceptedHeartbeat { reply, orders, caller, at } = self.fleet.handle_heartbeat(id, call, from)?;
+        let AcceptedHeartbeat { mut reply, orders, caller, at, packages } =
+            self.fleet.handle_heartbeat(id, call, from)?;
+        if packages.is_some_and(|digest| self.packages.request_list_if_changed(id, digest)) {
+            reply.extensions = reply.extensions.with(INSTALLED_PACKAGES, "1");
+        }
         Ok(match orders {
             Some(report) => self.orders.add_orders_to_reply(reply, id, &report, &caller, at),
             None => reply,
@@ -332,6 +355,7 @@ impl Parts {
         self.people.tick();
         self.removals.tick();
         self.orders.tick();
+        self.packages.tick();
         self.jobs.tick();
         self.labels.tick();
         self.join_tokens.tick();

@@ -1,5 +1,5 @@
 //! The table `history`: one row for each node and day, with the id `<node>/<days since 1970>`. It has a line for each
-//! five-minute mean, and lines `offline,FROM,UNTIL`.
+//! five-minute mean, and lines `offline,FROM,UNTIL`. The table's other rows are those of `packages`.
 //!
 //! Nothing depends on a chart, so a damaged line is skipped and no row here can stop the start.
 

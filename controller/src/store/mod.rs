@@ -20,6 +20,7 @@ pub(crate) mod lease;
 pub(crate) mod means;
 pub(crate) mod members;
 pub(crate) mod open;
+pub(crate) mod packages;
 pub(crate) mod passkeys;
 pub(crate) mod records;
 pub(crate) mod register;

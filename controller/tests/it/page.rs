@@ -29,6 +29,8 @@ pub(crate) const DOCUMENTS: &[&str] = &[
     "/restart",
     "/scripts",
     "/updates",
+    "/packages",
+    "/packages/history",
     "/stacks",
     "/logs",
     "/keys",

@@ -17,6 +17,7 @@ pub mod labels;
 pub mod maintenance;
 pub mod order_state;
 pub mod owner_api;
+pub mod packages;
 pub mod read_only;
 pub mod records;
 pub mod restore;

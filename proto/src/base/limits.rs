@@ -134,6 +134,22 @@ pub const GPUS_MAX: usize = 16;
 pub const UPDATE_PACKAGES_MAX: usize = 50;
 /// Largest plausible count of upgradable packages.
 pub const UPDATE_COUNT_MAX: u32 = 100_000;
+/// Packages in a node's list of what is installed: protects the controller's memory from one node.
+pub const INSTALLED_PACKAGES_MAX: usize = 10_000;
+/// Bytes of that list, which usually takes 50 for each package: the same protection.
+pub const PACKAGE_LIST_MAX: usize = 1024 * 1024;
+/// Bytes of that list in one `results` call.
+pub const PACKAGE_PAGE_MAX: usize = 96 * 1024;
+/// How often in an hour the controller asks one node for its list, since each is a write.
+pub const PACKAGE_LISTS_PER_HOUR: u32 = 60;
+/// Memory for the fleet's distinct packages. Beyond it, a list may only have [`PACKAGES_ASSURED`] that no other has.
+pub const PACKAGES_SHARED_MAX: usize = 64 * 1024 * 1024;
+/// Memory that is reserved for each node, enough for about 200 packages that no other node has.
+pub const PACKAGES_ASSURED: usize = 64 * 1024;
+/// How long the controller stores the changes of packages.
+pub const PACKAGE_HISTORY_AGE_MAX: Duration = Duration::from_secs(400 * 24 * 3600);
+/// Bytes of one node's changes, about 9000 of them. Beyond this the oldest are dropped: protects the controller's disk.
+pub const PACKAGE_HISTORY_MAX: usize = 1024 * 1024;
 /// Largest plausible uptime in seconds: 100 years.
 pub const UPTIME_MAX: u64 = 100 * 366 * 24 * 3600;
 /// Largest plausible load average.

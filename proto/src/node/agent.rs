@@ -117,6 +117,7 @@ pub fn supported_features() -> Features {
         WHOLE_OUTPUT,
         crate::node::updates::PACKAGE_LIST,
         crate::node::updates::PATCH_RUNS,
+        crate::node::packages::INSTALLED_PACKAGES,
     ]);
     let names: Vec<FeatureName> = words.filter_map(|word| word.parse().ok()).collect();
     Features::try_from(names).unwrap_or_default()
@@ -142,6 +143,12 @@ pub const QUEUE_FULL: &str = "queue.full";
 #[must_use]
 pub fn with_open_jobs(extensions: Extensions, jobs: impl IntoIterator<Item = OrderId>) -> Extensions {
     extensions.with(OPEN_JOBS, &jobs.into_iter().map(job_prefix).collect::<Vec<_>>().join(" "))
+}
+
+/// Returns whether a heartbeat says that the controller has the results of all the node's jobs.
+#[must_use]
+pub fn reports_no_jobs(extensions: &Extensions) -> bool {
+    extensions.get(OPEN_JOBS) == Some("")
 }
 
 /// Returns whether a heartbeat says that the node does not have this job.

@@ -15,6 +15,7 @@ pub mod inventory;
 pub mod liveness;
 pub mod logs;
 pub mod output;
+pub mod packages;
 pub mod phase;
 pub mod prepared_join;
 pub mod provisioning;

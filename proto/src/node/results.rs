@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::heartbeat::Message;
 use super::output::JobOutput;
+use super::packages::PackagePage;
 use super::queries::QueryAnswer;
 use super::updates::UpdatesResult;
 use crate::base::bounded::List;
@@ -27,6 +28,9 @@ pub struct ResultsBody {
     pub results: List<JobResult, RESULTS_PER_CALL_MAX>,
     /// Answers to asks.
     pub answers: List<QueryAnswer, QUERIES_MAX>,
+    /// A part of the installed packages, if a heartbeat's reply has asked for them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub packages: Option<PackagePage>,
 }
 
 /// The result of one order on one node.

@@ -19,6 +19,7 @@ use crate::node::feature::FeatureName;
 use crate::node::heartbeat::{CudaVersion, GpuUuid};
 use crate::node::inventory::{DevicePath, HardwareInventory, InterfaceName, InventoryFields, MacAddress};
 use crate::node::logs::LogPosition;
+use crate::node::packages::PackageWord;
 use crate::node::registration::{MACHINE_CA_PEM_MAX, MachineCa};
 use crate::orders::{Assertion, OrderId, OrderSignature, Script, Subject};
 use crate::owners::freshness::SignedFreshness;
@@ -67,6 +68,7 @@ schemas! {
     StartId => text("One start of an agent.", HEX_16, 32),
     Subject => text("The name of an account.", "^[a-z_][a-z0-9._-]*$", 64),
     ScheduleName => text("The name of a schedule.", "^[A-Za-z0-9][A-Za-z0-9_.-]{0,31}$", 32),
+    PackageWord => text("The name, architecture or version of a package.", "^[A-Za-z0-9+._:~-]+$", 200),
     StackName => text("The name of a stack.", "^[a-z0-9][a-z0-9_-]*$", 63),
     Base64PublicKey => text("A P-256 public key: its DER, in base64.", "^[A-Za-z0-9+/]{122}==$", 124),
     LabelKey => text("The key of a label.", "^[A-Za-z0-9][A-Za-z0-9_.-]{0,31}$", 32),

@@ -11,6 +11,7 @@ mod jobs;
 mod machines;
 mod orders;
 mod owners;
+mod packages;
 mod query;
 mod registration;
 mod request;
@@ -191,6 +192,8 @@ async fn dispatch_people_call(
         PeopleCall::JobResults => json_ok::<on::JobResults>(jobs::list_order_results(state, request).await),
         PeopleCall::JobResult => json_ok::<on::JobResult>(jobs::get_node_result(state, request).await),
         PeopleCall::History => json_ok::<on::History>(fleet::get_node_history(state, request).await),
+        PeopleCall::Packages => json_ok::<on::Packages>(packages::search_packages(state, request).await),
+        PeopleCall::PackageChanges => json_ok::<on::PackageChanges>(packages::list_changes(state, request).await),
         PeopleCall::Updates => json_ok::<on::Updates>(updates::list_node_updates(state).await),
         PeopleCall::AddRollout => json_ok::<on::AddRollout>(updates::add_rollout(state, request).await),
         PeopleCall::MakeRollout => json_ok::<on::MakeRollout>(updates::create_rollout_from_form(state, request).await),

@@ -4,8 +4,8 @@ use lucia_people::api::host_api::{ERASE, EVENTS_PER_ANSWER_MAX};
 use lucia_people::api::read_only::FOLLOWING_PER_OWNER_MAX;
 use lucia_proto::base::limits::{
     ADDRESSES_PER_INTERFACE_MAX, ASSERTION_SIGNATURE_MAX, AUDIT_PER_ANSWER_MAX, CLIENT_DATA_MAX, CPUS_MAX,
-    DISK_BYTES_MAX, DISKS_MAX, DRAFTS_MAX, DRAFTS_PER_ANSWER_MAX, GPUS_MAX, INSTANCES_MAX, INTERFACES_MAX,
-    MACHINES_MAX, MEMORY_BYTES_MAX, NODES_PER_ANSWER_MAX, ORDER_BODY_MAX, ORDER_MAX, ORDER_NODES_MAX,
+    DISK_BYTES_MAX, DISKS_MAX, DRAFTS_MAX, DRAFTS_PER_ANSWER_MAX, GPUS_MAX, INSTALLED_PACKAGES_MAX, INSTANCES_MAX,
+    INTERFACES_MAX, MACHINES_MAX, MEMORY_BYTES_MAX, NODES_PER_ANSWER_MAX, ORDER_BODY_MAX, ORDER_MAX, ORDER_NODES_MAX,
     ORDER_SIGNATURES_MAX, OWNERS_MAX, PASSKEYS_PER_OWNER_MAX, PENDING_ORDERS_LISTED_MAX, PUBLIC_KEY_PEM_MAX,
     QUERY_BODY_MAX, SAMPLES_MAX, SESSIONS_PER_OWNER_MAX, SPKI_DER_MAX, TOKENS_PER_OWNER_MAX, UPDATE_PACKAGES_MAX,
 };
@@ -67,6 +67,10 @@ pub(super) fn member_bound(type_name: &str, key: &str) -> Option<Value> {
         ("TokensView", "tokens") => items(OWNERS_MAX * TOKENS_PER_OWNER_MAX),
         ("ProgressView", "nodes") => items(ORDER_NODES_MAX),
         ("UpdatesView" | "RolloutForm", "nodes") => items(MACHINES_MAX),
+        ("PackagesView", "nodes") => items(MACHINES_MAX),
+        ("NodePackages", "packages") => items(INSTALLED_PACKAGES_MAX),
+        ("PackageChangesView", "sets") => items(2 * lucia_people::api::packages::CHANGES_PER_RESPONSE),
+        ("ChangeSet", "changes") => items(2 * INSTALLED_PACKAGES_MAX),
         ("Updates", "packages") => items(UPDATE_PACKAGES_MAX),
         ("UpdatesLine", "otherUpgraders") => items(4),
         ("HistoryView", "points") => items(lucia_people::api::history::POINTS_MAX),

@@ -18,6 +18,7 @@ use lucia_people::api::labels::LabelsView;
 use lucia_people::api::owner_api::{
     ApplicationReceipt, DraftForm, DraftView, DraftsView, RosterView, StateOrdersView, TrustView,
 };
+use lucia_people::api::packages::{PackageChangesView, PackagesView};
 use lucia_people::api::read_only::{ReadOnlyForm, ReadOnlyView};
 use lucia_people::api::schedules::SchedulesView;
 use lucia_people::api::scripts::{ScriptForm, ScriptView, ScriptsView};
@@ -76,6 +77,7 @@ pub(super) fn all() -> Vec<Sample> {
     all.extend(jobs());
     all.extend(alerts());
     all.extend(stacks());
+    all.extend(packages());
     all.push(schedules());
     all
 }
@@ -448,6 +450,22 @@ fn schedules() -> Sample {
         "failures": {"count": 1, "first": [failed_run()]},
     });
     Sample::new::<SchedulesView>("SchedulesView", json!({"serverTime": AT, "schedules": [schedule]}))
+}
+
+fn packages() -> [Sample; 2] {
+    let package = json!({"name": "libssl3", "architecture": "amd64", "version": "3.5-1+b1", "source": "openssl", "sourceVersion": "3.5-1"});
+    let node = json!({
+        "nodeId": ID, "hostname": "web-1", "result": "found", "asOf": AT, "gap": "waiting", "packages": [package],
+        "versionWithEpoch": "1:3",
+    });
+    let order =
+        json!({"code": CODE, "kind": "install-updates", "owner": "alice", "schedule": "weekly", "isConfirmed": true});
+    let change = json!({"name": "libssl3", "architecture": "amd64", "source": "openssl", "from": "1", "to": "2", "order": order});
+    let set = json!({"at": AT, "nodeId": ID, "hostname": "web-1", "changes": [change], "omitted": 0});
+    [
+        Sample::new::<PackagesView>("PackagesView", json!({"serverTime": AT, "nodes": [node], "next": "web-1"})),
+        Sample::new::<PackageChangesView>("PackageChangesView", json!({"serverTime": AT, "sets": [set], "before": 1})),
+    ]
 }
 
 fn stacks() -> Vec<Sample> {

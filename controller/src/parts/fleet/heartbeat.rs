@@ -13,6 +13,7 @@ use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::agent::{EXTENSIONS, STALE_USAGE, SupportedKinds};
 use lucia_proto::node::faults::FAULTS;
 use lucia_proto::node::heartbeat::{Heartbeat, HeartbeatFields, HeartbeatReply};
+use lucia_proto::node::packages::INSTALLED_PACKAGES;
 use lucia_proto::node::report::{NodeCall, Purpose};
 use lucia_proto::node::requests::REQUESTS;
 use lucia_proto::node::usage::{DETAILS, DiskUsage, UsageDetail};
@@ -67,6 +68,8 @@ pub(crate) struct AcceptedHeartbeat {
     pub(crate) orders: Option<OrdersReport>,
     pub(crate) caller: HeartbeatCaller,
     pub(crate) at: UnixTime,
+    /// The digest of the installed packages, if this instance may send them.
+    pub(crate) packages: Option<Digest>,
 }
 
 impl Fleet {
@@ -154,7 +157,10 @@ impl Fleet {
         }
         let states_digest = heartbeat.extensions.get(STATES).and_then(|digest| digest.parse().ok());
         let caller = HeartbeatCaller { querying_start, kind: caller, supported_kinds, takes_labels, states_digest };
-        let accepted = AcceptedHeartbeat { reply, orders, caller, at: now };
+        let may_send_packages = !is_late && reply.extensions.get(REQUESTS).is_some();
+        let packages =
+            heartbeat.extensions.get(INSTALLED_PACKAGES).filter(|_| may_send_packages).and_then(|it| it.parse().ok());
+        let accepted = AcceptedHeartbeat { reply, orders, caller, at: now, packages };
         self.heartbeats.fetch_add(1, Ordering::Relaxed);
         if is_late || heard.verdict == HeartbeatVerdict::Refused {
             // The node's state comes only from the newest heartbeat of the instance that was kept.

@@ -11,7 +11,7 @@ use lucia_proto::base::ids::{NodeId, StartId};
 use lucia_proto::base::json;
 use lucia_proto::base::limits::{JSON_DEPTH_MAX, RESULTS_CALL_MAX};
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::node::agent::{QUEUE_FULL, SupportedKinds, reports_no_job};
+use lucia_proto::node::agent::{QUEUE_FULL, SupportedKinds, reports_no_job, reports_no_jobs};
 use lucia_proto::node::feature::Features;
 use lucia_proto::node::heartbeat::{Heartbeat, Updates};
 use lucia_proto::node::liveness::Liveness;
@@ -138,6 +138,12 @@ impl Fleet {
     pub(crate) fn is_job_queue_full(&self, id: &NodeId) -> bool {
         let is_full = |heartbeat: &Heartbeat| heartbeat.extensions.get(QUEUE_FULL).is_some();
         self.nodes.get(id).is_some_and(|known| lock(&known.state).last_heartbeat().is_some_and(is_full))
+    }
+
+    /// Returns whether the node's last heartbeat says that the controller has the results of all its jobs.
+    pub(crate) fn has_reported_all_jobs(&self, id: &NodeId) -> bool {
+        let has_none = |heartbeat: &Heartbeat| reports_no_jobs(&heartbeat.extensions);
+        self.nodes.get(id).is_some_and(|known| lock(&known.state).last_heartbeat().is_some_and(has_none))
     }
 
     /// Returns whether a heartbeat after `accepted_at` says that the node does not have this job. A node keeps a job

@@ -47,6 +47,7 @@ pub(super) use calls::check_proof_syntax;
 pub use counts::NodeCounts;
 pub(super) use heartbeat::{AcceptedHeartbeat, CallerKind, HeartbeatCaller};
 pub(super) use nodes::proof_refusal;
+pub(super) use packages::PackageReport;
 pub use packages::{PendingPackage, PendingPackages};
 pub(super) use view::RowWithReport;
 pub use view::{CertificateFacts, MachineFacts, ServerRow, Software};

@@ -1,10 +1,16 @@
-//! The fleet's pending updates, by package.
+//! The fleet's pending updates, by package, and what heartbeats say of the installed ones.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use lucia_proto::base::digest::Digest;
+use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::Hostname;
+use lucia_proto::base::time::UnixTime;
+use lucia_proto::files::journal::MachineRow;
 use lucia_proto::node::liveness::Liveness;
+use lucia_proto::node::packages::INSTALLED_PACKAGES;
+use lucia_proto::node::phase::MachinePhase;
 
 use super::Fleet;
 use super::view::nodes_sorted_by_name;
@@ -35,7 +41,37 @@ pub struct PendingPackage {
     pub first_nodes: Vec<Hostname>,
 }
 
+/// What a node's last heartbeat says of its installed packages.
+pub(crate) struct PackageReport {
+    pub(crate) node_id: NodeId,
+    pub(crate) hostname: Hostname,
+    pub(crate) last_seen: Option<UnixTime>,
+    /// Whether its agent can send a list; `None` before the first heartbeat.
+    pub(crate) is_supported: Option<bool>,
+    pub(crate) digest: Option<Digest>,
+}
+
 impl Fleet {
+    /// Returns the report of each node that was not removed.
+    pub(crate) fn package_reports(&self) -> Vec<PackageReport> {
+        let report = |machine: &MachineRow| {
+            self.with_node_state(machine, |state| {
+                let heartbeat = state.last_heartbeat();
+                let digest = heartbeat.and_then(|it| it.extensions.get(INSTALLED_PACKAGES)?.parse().ok());
+                Some(PackageReport {
+                    node_id: machine.node_id.clone(),
+                    hostname: machine.hostname.clone()?,
+                    last_seen: state.last_seen(),
+                    is_supported: heartbeat.map(|it| digest.is_some() || it.features.has(INSTALLED_PACKAGES)),
+                    digest,
+                })
+            })
+        };
+        let is_node =
+            |machine: &&MachineRow| machine.phase == MachinePhase::Managed && !self.is_removed(&machine.node_id);
+        self.journal.snapshot().machines.iter().filter(is_node).filter_map(report).collect()
+    }
+
     /// Groups the updates in each node's last heartbeat.
     pub fn pending_packages(&self) -> PendingPackages {
         let (journal, now) = (self.journal.snapshot(), self.clock.now());

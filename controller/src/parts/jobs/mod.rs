@@ -31,6 +31,7 @@ use super::foundation::Foundation;
 use super::journal::JournalStore;
 use super::long_polls::{LongPollCounts, LongPolls, OpenPoll};
 use super::orders::{JobNote, Orders};
+use super::packages::Packages;
 use crate::lock::lock;
 use crate::refusal::{Refusal, error_chain};
 use crate::store::results::{ResultStore, StorageUsage};
@@ -45,6 +46,7 @@ pub struct Jobs {
     audit: Arc<Audit>,
     fleet: Arc<Fleet>,
     orders: Arc<Orders>,
+    packages: Arc<Packages>,
     long_polls: Arc<LongPolls>,
     result_store: Arc<ResultStore>,
     /// Recently audited asks, and when. Never held together with another lock.
@@ -81,6 +83,7 @@ impl Jobs {
         audit: Arc<Audit>,
         fleet: Arc<Fleet>,
         orders: Arc<Orders>,
+        packages: Arc<Packages>,
         long_polls: Arc<LongPolls>,
         result_store: Arc<ResultStore>,
     ) -> Self {
@@ -92,6 +95,7 @@ impl Jobs {
             audit,
             fleet,
             orders,
+            packages,
             long_polls,
             result_store,
             audited_queries,

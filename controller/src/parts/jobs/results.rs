@@ -24,13 +24,17 @@ use crate::store::StoreError;
 use crate::store::results::{NodeResults, ResultRow, treat_damaged_as_missing};
 
 impl Jobs {
-    /// Verifies a `results` call, delivers its answers to asks, and queues the rest for [`Self::store_queued_results`].
+    /// Verifies a `results` call, delivers its answers to asks, stores its packages, and queues the rest for
+    /// [`Self::store_queued_results`].
     ///
     /// # Errors
     /// As any call of a node; `busy` unless its current instance calls.
     pub fn queue_results(&self, id: &NodeId, call: BodyCall, from: IpAddr) -> Result<Arc<QueuedResults>, Refusal> {
-        let (length, body) = (call.body.len(), self.fleet.verify_results_call(id, call, from)?);
+        let (length, mut body) = (call.body.len(), self.fleet.verify_results_call(id, call, from)?);
         body.answers.iter().for_each(|answer| self.long_polls.deliver_answer(id, answer));
+        if let Some(page) = body.packages.take() {
+            self.packages.accept_page(id, &page);
+        }
         Ok(self.results_queue.push(id.clone(), body, length))
     }
 

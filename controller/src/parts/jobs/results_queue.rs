@@ -75,7 +75,7 @@ mod tests {
     #[test]
     fn batches_are_bounded_and_lose_no_call() {
         let (running, (results, answers)) = ([OrderId::from_head_json("{}")].into_iter().collect(), Default::default());
-        let body = ResultsBody { start_id: StartId::from_random([1; 16]), running, results, answers };
+        let body = ResultsBody { start_id: StartId::from_random([1; 16]), running, results, answers, packages: None };
         for (length, batch) in [(0, 2048), (RESULTS_CALL_MAX, 26)] {
             let queue = ResultsQueue::default();
             let push = |_| queue.push("0".repeat(32).parse().unwrap(), body.clone(), length);

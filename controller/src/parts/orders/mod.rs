@@ -9,6 +9,7 @@ mod drafts;
 mod eviction;
 mod former_signers;
 mod job_note;
+mod job_periods;
 mod jobs;
 mod progress;
 mod runs;
@@ -55,6 +56,7 @@ use schedule_views::ScheduleMemo;
 use states::NodeReports;
 
 pub(super) use job_note::{JobNote, ReportedJobEnd};
+pub(super) use job_periods::JobPeriod;
 
 /// Orders and their delivery.
 ///

@@ -5,6 +5,7 @@ mod faults;
 mod files;
 mod long_polls;
 mod monitoring;
+mod packages;
 mod results;
 mod saved;
 mod schedules;
@@ -48,7 +49,7 @@ fn start(number: u8) -> StartId {
 /// An empty body for a call.
 fn empty_results() -> ResultsBody {
     let (running, results, answers) = Default::default();
-    ResultsBody { start_id: start(1), running, results, answers }
+    ResultsBody { start_id: start(1), running, results, answers, packages: None }
 }
 
 struct JobFixture {

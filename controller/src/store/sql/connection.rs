@@ -46,6 +46,7 @@ pub(crate) enum Table {
     Connector,
     Announcements,
     PlainTokens,
+    /// Usage, and installed packages.
     History,
     Files,
     FileChunks,
@@ -232,10 +233,12 @@ impl Connection {
         Ok(rows)
     }
 
-    /// Returns the distinct first `length` characters of the ids.
+    /// Returns the distinct first `length` characters of the ids that start with a hex digit.
     pub(crate) fn id_prefixes(&mut self, table: Table, length: usize) -> Result<Vec<String>, Failure> {
-        let rows =
-            self.query(format!("SELECT DISTINCT substr(id, 1, {length}) FROM {table} LIMIT {PREFIXES_MAX}"), &[])?;
+        let rows = self.query(
+            format!("SELECT DISTINCT substr(id, 1, {length}) FROM {table} WHERE id < 'g' LIMIT {PREFIXES_MAX}"),
+            &[],
+        )?;
         Ok(rows.into_iter().flatten().map(into_text).collect())
     }
 

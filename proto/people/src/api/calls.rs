@@ -24,7 +24,7 @@ use crate::api::read_only::{ReadOnlyForm, ReadOnlyView, ReadScope};
 use crate::api::token::TokenScope;
 use crate::api::{
     acts, agents, alerts, announcements, audit, connector, encryption_keys, history, host_api, jobs, join_tokens,
-    labels, owner_api, schedules, scripts, sign_in, stacks, states, token, updates, uploads, waves,
+    labels, owner_api, packages, schedules, scripts, sign_in, stacks, states, token, updates, uploads, waves,
 };
 
 /// Who may make a call.
@@ -151,6 +151,12 @@ const WORKER_TIME_WAIT_SECONDS: u64 = states::WORKER_TIME_WAIT_MAX.as_secs();
 
 const PROGRESS_WAIT_SECONDS: u64 = jobs::PROGRESS_WAIT_MAX.as_secs();
 
+const PACKAGE_NAMES: QueryParam =
+    QueryParam::Text("name", "Packages or source packages, separated by commas. * stands for any characters.");
+const NODE_NAME: QueryParam = QueryParam::Text("node", "A hostname or an id.");
+const NODE_LABELS: QueryParam =
+    QueryParam::Text("label", "Labels that a node must all have, such as env=prod,role=db.");
+
 /// A streaming response: Server-Sent Events.
 #[derive(Clone, Copy, Debug)]
 pub enum EventStream {}
@@ -267,6 +273,10 @@ calls! {
     Ask: "POST" "/api/host/nodes/{id}/asks", Access::change_fleet(AuditAction::NodeQueried, Session).with_read_only_rule(ByQuery), HOST_BODY_MAX, jobs::QueryForm => jobs::QueryView as Delivery::LongPoll(jobs::QUERY_WAIT), [Code::InvalidOnboardingRequest, Code::UnknownNode, Code::AskFailed, Code::NodeUnreachable, Code::TooManyRequests, Code::PersistenceFailed];
     /// Lists the package updates of every node, most urgent first.
     Updates: "GET" "/api/host/updates", Access::viewer_read(Some(Scope::Nodes)), 0, () => updates::UpdatesView;
+    /// Searches the installed packages. It lists every chosen node, also one that lacks the package or has sent no list. Continue with `?after=HOSTNAME`.
+    Packages: "GET" "/api/host/packages" ? [PACKAGE_NAMES, QueryParam::Text("below", "Only versions lower than this, in Debian's order."), NODE_NAME, NODE_LABELS, QueryParam::AfterName], Access::viewer_read(Some(Scope::Nodes)), 0, () => packages::PackagesView, [Code::InvalidOnboardingRequest];
+    /// Lists the changes of installed packages and who ordered them, newest first. Continue with `?before=N`.
+    PackageChanges: "GET" "/api/host/packages/changes" ? [PACKAGE_NAMES, NODE_NAME, NODE_LABELS, QueryParam::Text("since", "A day or a time."), QueryParam::Text("before", "The member of that name in the last response.")], Access::viewer_read(Some(Scope::Orders)), 0, () => packages::PackageChangesView, [Code::InvalidOnboardingRequest, Code::PersistenceFailed];
     /// Returns a node's usage since the Unix time `after` (default: 24 h ago), averaged into at most `limit` points.
     History: "GET" "/api/host/nodes/{id}/history" ? [QueryParam::AfterNumber, QueryParam::Limit(history::POINTS_MAX, 288)], Access::viewer_read(Some(Scope::Nodes)), 0, () => history::HistoryView, [Code::InvalidOnboardingRequest, Code::UnknownNode, Code::PersistenceFailed];
     /// Returns each node's state, usage, updates and findings, and the site's findings, for Prometheus.
