@@ -4,6 +4,7 @@ mod auth;
 mod following;
 mod link;
 pub(crate) mod lists;
+mod packages;
 
 use std::collections::BTreeMap;
 use std::fmt::Display;

@@ -30,6 +30,8 @@ mod nodes;
 mod onboarding;
 mod orders;
 mod owners;
+mod package_history;
+mod packages;
 mod page;
 mod passkeys;
 mod reapply;
@@ -81,6 +83,7 @@ verbs! {
     Reboot(jobs::RebootArgs) = session jobs::reboot_nodes;
     Restart(jobs::RestartArgs) = session jobs::restart_service;
     Updates(updates::UpdatesArgs) = session updates::run_updates;
+    Packages(packages::PackagesArgs) = session packages::search_packages;
     Agents(agents::Agents) = session agents::run_agents;
     #[command(subcommand)] Stack(stacks::StackVerb) = session stacks::run_stack;
     Sign(orders::Sign) = at orders::run_sign;

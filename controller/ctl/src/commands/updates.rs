@@ -102,6 +102,7 @@ Exit codes:
   See luciactl --help for the others.")]
     #[command(mut_group("NodeChoice", |nodes| nodes.required(true)), mut_arg("nodes", single_list))]
     Install(Box<InstallArgs>),
+    History(super::package_history::PackageHistoryArgs),
 }
 
 #[derive(Debug, Args)]
@@ -155,6 +156,7 @@ pub(super) async fn run_updates(session: &Session, args: UpdatesArgs) -> Result<
         Some(_) if !args.nodes.is_empty() => Err(SelectionError::Misplaced.into()),
         Some(UpdatesVerb::Check(nodes)) => check_for_updates(session, nodes).await,
         Some(UpdatesVerb::Install(install_args)) => install_updates(session, install_args).await,
+        Some(UpdatesVerb::History(history)) => super::package_history::show_package_history(session, history).await,
     }
 }
 

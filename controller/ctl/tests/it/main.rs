@@ -20,6 +20,7 @@ mod login;
 mod marks;
 mod orders;
 mod over_ssh;
+mod packages;
 mod page;
 mod preflight;
 mod register;

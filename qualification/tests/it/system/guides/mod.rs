@@ -11,6 +11,7 @@ mod high_availability;
 mod integrations;
 mod join_tokens;
 mod opt_in;
+mod packages;
 mod people;
 mod provisioning;
 mod quick_start;
