@@ -51,6 +51,7 @@ test_groups!(
     ctl,
     page,
     updates,
+    installed,
     scale,
     register,
     agent,

@@ -9,6 +9,7 @@ mod downloads;
 mod failover;
 mod fanout;
 mod flood;
+mod installed;
 mod page;
 mod provisioning;
 mod register;
@@ -41,12 +42,13 @@ pub(crate) struct Group {
     measure: fn(bin: &Path, Size, &mut Figures) -> Result<(), Failure>,
 }
 
-pub(crate) const GROUPS: [Group; 21] = [
+pub(crate) const GROUPS: [Group; 22] = [
     Group { name: "ssh", is_default: true, measure: ssh::measure },
     Group { name: "fanout", is_default: true, measure: fanout::measure },
     Group { name: "ctl", is_default: true, measure: ctl::measure },
     Group { name: "page", is_default: true, measure: page::measure },
     Group { name: "updates", is_default: true, measure: updates::measure },
+    Group { name: "installed", is_default: true, measure: installed::measure },
     Group { name: "scale", is_default: true, measure: scale::measure },
     Group { name: "register", is_default: true, measure: register::measure },
     Group { name: "agent", is_default: true, measure: agent::measure },
