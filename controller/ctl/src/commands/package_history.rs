@@ -24,7 +24,7 @@ use crate::session::Session;
 Examples:
   luciactl updates history --since 90d
   luciactl updates history web-1
-  luciactl updates history --label env=prod --package openssl,'linux-image-*' --json")]
+  luciactl updates history --label env=prod --package 'openssl,linux-image-*' --json")]
 pub(super) struct PackageHistoryArgs {
     #[command(flatten)]
     nodes: NodeChoice,
