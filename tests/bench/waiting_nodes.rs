@@ -182,7 +182,8 @@ async fn run_node(mut node: SimNode, number: u32, interval: Duration, wake: &Not
 
 /// If the order sets a schedule, returns when this node starts its first run, and that run.
 fn first_run(order: &SignedOrder, node: &NodeId) -> Option<(Instant, OrderId)> {
-    let read = Draft { head_json: order.head_json.clone(), body: order.body.clone() }.parse().ok()?;
+    let draft = Draft { head_json: order.head_json.clone(), body: order.body.clone() };
+    let read = draft.parse().ok()?;
     let schedule = Schedule::of(order.id(), read.head(), read.body())?;
     let (times, now) = (&schedule.plan.times, SystemClock.now());
     let due = times.runs_after(times.from).next()?;
@@ -196,7 +197,7 @@ async fn report_and_take_order(
     number: u32,
     accepted: Option<(OrderId, bool)>,
     events: &Events,
-) -> Result<Option<SignedOrder>, Failure> {
+) -> Result<Option<Box<SignedOrder>>, Failure> {
     let begun = Instant::now();
     let delivered = send_heartbeat(node, accepted.map(|(order, _)| order), None).await?.order;
     events.send(NodeEvent::Beat { node: number, at: Instant::now(), took: begun.elapsed() })?;

@@ -137,6 +137,7 @@ Package: bsdutils\nStatus: install ok unpacked\nArchitecture: amd64\nSource: uti
         assert_eq!(text(&watch), None);
     }
 
+    #[expect(clippy::disallowed_methods, reason = "dpkg is the reference")]
     #[test]
     fn list_of_this_machine_is_that_of_dpkg_query() {
         let lines = package_lines(BufReader::new(File::open(DATABASE).unwrap())).unwrap();

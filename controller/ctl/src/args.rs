@@ -250,13 +250,18 @@ mod tests {
         let hex = "0".repeat(64);
         for example in all {
             let plain = example.split(['>', '|']).next().unwrap_or_default();
-            let words = plain.split_whitespace().map(|word| match word {
-                "HEX" => hex.clone(),
-                "ID" => "0".repeat(32),
-                // The parser reads this file, and also takes the key itself (here from RFC 8032).
-                "issuer.pub" => "d75a980182b10ab7d54bfed3c964073a0ee172f3daa62325af021a68f707511a".to_owned(),
-                word => word.trim_matches('\'').replace("HEX", &hex),
-            });
+            // Every second part is in quotes.
+            let split = |(part, is_quoted): (_, bool)| {
+                if is_quoted { vec![part] } else { str::split_whitespace(part).collect() }
+            };
+            let words =
+                plain.split('\'').zip([false, true].into_iter().cycle()).flat_map(split).map(|word| match word {
+                    "HEX" => hex.clone(),
+                    "ID" => "0".repeat(32),
+                    // The parser reads this file, and also takes the key itself (here from RFC 8032).
+                    "issuer.pub" => "d75a980182b10ab7d54bfed3c964073a0ee172f3daa62325af021a68f707511a".to_owned(),
+                    word => word.replace("HEX", &hex),
+                });
             let taken = Args::try_parse_from(words);
             assert!(taken.is_ok(), "{example}: {}", taken.unwrap_err());
         }

@@ -78,8 +78,6 @@ pub(crate) struct OrderPage<'a> {
     two: bool,
     /// Whether the current user has signed it.
     has_signed: bool,
-    /// Whether it names files, which the page cannot show.
-    has_files: bool,
     job: Option<JobFacts>,
     /// What a removal leaves on the machine: a heading and a list for its SSH keys and for its stacks.
     remains: Vec<(&'static str, String)>,
@@ -220,7 +218,6 @@ impl<'a> OrderPage<'a> {
             outcomes,
             here: sign_here(line.kind)
                 .filter(|_| page.is_some() && line.state == DraftState::Drafted && !has_signed && !has_files),
-            has_files,
             stop_here: sign_here(OrderKind::ExecStop),
             job: None,
             remains: Vec::new(),

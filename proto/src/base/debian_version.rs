@@ -73,6 +73,7 @@ mod tests {
     }
 
     #[test]
+    #[expect(clippy::disallowed_methods, reason = "dpkg is the reference")]
     fn random_versions_compare_as_in_dpkg() {
         for _ in 0..rounds(400, 20_000) {
             // Versions that differ in every part would be decided by the first.

@@ -130,7 +130,7 @@ impl RegisteredNode {
     /// Returns whether it is one of the schedule's nodes now.
     #[must_use]
     pub fn is_covered_by(&self, schedule: Schedule<'_>) -> bool {
-        self.is_managed() && schedule.covers(&self.id(), self.labels.as_ref().unwrap_or(&Labels::default()))
+        self.is_managed() && schedule.covers(&self.id(), &self.labels.clone().unwrap_or_default())
     }
 
     /// Returns its id.

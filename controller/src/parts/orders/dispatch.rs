@@ -616,7 +616,7 @@ pub(super) fn build_delivery_index(
             continue;
         }
         // Only an agent that knows schedules can read a run.
-        let kind = entry.head.schedule().map_or(entry.kind(), |_| OrderKind::Schedule);
+        let kind = if entry.head.schedule().is_some() { OrderKind::Schedule } else { entry.kind() };
         let mut order = PendingOrder::new(entry.id, kind, entry.not_after(), to_signed_order(entry));
         order.splits = decides && effect.removes_identity();
         if decides && !order.splits {

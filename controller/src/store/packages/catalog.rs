@@ -1,6 +1,6 @@
 //! The fleet's distinct packages. Most nodes have the same ones, so each is stored once and a list has only numbers.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use lucia_proto::base::digest::Digest;
@@ -25,7 +25,8 @@ struct CatalogEntry {
 #[derive(Default)]
 pub(super) struct Catalog {
     entries: Vec<Option<CatalogEntry>>,
-    numbers: HashMap<Arc<InstalledPackage>, u32>,
+    #[expect(clippy::disallowed_types, reason = "it is never iterated, and a start looks up millions")]
+    numbers: std::collections::HashMap<Arc<InstalledPackage>, u32>,
     free: BTreeSet<u32>,
     bytes: usize,
 }
