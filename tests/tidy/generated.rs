@@ -219,7 +219,10 @@ fn admin_limit_table() -> String {
         ("Lists of packages from one node in an hour", limits::PACKAGE_LISTS_PER_HOUR.to_string()),
         ("Memory for the fleet's distinct packages, about 200,000", format_size(limits::PACKAGES_SHARED_MAX)),
         ("Age of the history of packages", format_duration(limits::PACKAGE_HISTORY_AGE_MAX)),
-        ("That history for one node, about 9000 changes", format_size(limits::PACKAGE_HISTORY_MAX)),
+        (
+            "That history for one node, about 9000 changes on up to 1024 occasions",
+            format_size(limits::PACKAGE_HISTORY_MAX),
+        ),
         ("Size of a script", format_size(limits::SCRIPT_FILE_MAX)),
         ("Size of a script that is saved, scheduled, or typed on the page", format_size(limits::SCRIPT_MAX)),
         ("A script's `--timeout`", seconds(limits::SCRIPT_SECONDS_ALLOWED)),

@@ -46,6 +46,8 @@ impl InstalledWatch {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => {
                 tracing::warn!("cannot list the installed packages from {DATABASE}: {error}");
+                // The next look may succeed.
+                self.stamp = self.stamp.filter(|_| error.raw_os_error().is_none());
                 None
             }
         };
@@ -57,6 +59,9 @@ fn read_list(root: &Root) -> io::Result<PackageList> {
     let facts = file.metadata()?;
     let lines = package_lines(BufReader::new(file.take(DATABASE_MAX)))?;
     let (count, text) = (lines.len(), String::from_iter(lines));
+    if count == 0 {
+        return Err(io::Error::other("it names no package"));
+    }
     if facts.len() > DATABASE_MAX || count > INSTALLED_PACKAGES_MAX || text.len() > PACKAGE_LIST_MAX {
         return Err(io::Error::other(BadPackageList::TooLarge));
     }
@@ -114,6 +119,9 @@ mod tests {
     #[test]
     fn list_has_what_is_on_disk_and_follows_changes() {
         let (scratch, mut watch) = (Scratch::new(), InstalledWatch::UNREAD);
+        watch.refresh(&scratch.root());
+        assert_eq!(text(&watch), None);
+        scratch.put(DATABASE, "");
         watch.refresh(&scratch.root());
         assert_eq!(text(&watch), None);
         let database = "\

@@ -31,15 +31,14 @@ use crate::systemd::job::{JobLimits, Sandbox};
 /// Longer than a trial of the agent.
 const TRIAL_WAIT: Duration = Duration::from_secs(900);
 const LOCK_WAIT: Duration = Duration::from_secs(600);
-/// An order without versions refreshes older lists first, or a weekly run could be a week late with a fix.
-const LISTS_CURRENT_FOR: Duration = Duration::from_secs(3600);
 /// Checks refresh the lists once a day, so lists this old have missed a refresh.
 const LISTS_OUTDATED_AFTER: Duration = Duration::from_secs(48 * 3600);
 /// Only the download has a time limit.
 const DOWNLOAD_LIMIT: Duration = Duration::from_secs(2 * 3600);
 const DOWNLOAD_FAILED: &str =
     "the download failed and nothing was installed; run `apt-get update` on the node and try again";
-const NOTHING_LISTED: &str = "its package lists offer none of the ordered updates; they can be a day old, and `luciactl updates check NODE` refreshes them";
+const NOTHING_LISTED: &str =
+    "it needs none of the listed versions; to look for newer ones, run `luciactl updates check`";
 const NOT_SIGNED: &str = "it has updates that the order does not list; to install them, run the command again";
 
 impl RunAsJob for InstallUpdates {
@@ -56,7 +55,7 @@ impl RunAsJob for InstallUpdates {
         require_runnable(&process.root, &self.steps)?;
         stall::clear_note(&process.root);
         // First, so that a node is drained neither in vain nor during the download.
-        let mut download = match download_packages(self, process).await? {
+        let mut download = match download_packages(self, process, self.versions.is_none()).await? {
             Ok(download) => download,
             Err(end) => return Ok(Some(end)),
         };
@@ -91,6 +90,7 @@ struct DownloadedPlan {
 async fn download_packages(
     order: &InstallUpdates,
     process: &mut JobProcess,
+    refreshes_lists: bool,
 ) -> Result<Result<DownloadedPlan, JobSummary>, Failure> {
     let (root, deadline) = (process.root.clone(), Instant::now() + LOCK_WAIT);
     if let Some(lock_owner) = machine::program_holding_lock(&root) {
@@ -101,6 +101,10 @@ async fn download_packages(
         true = process.wait_for_stop_signal(LOCK_WAIT) => return Ok(Err(process.build_summary(JobEnd::Stopped))),
     }
     let wait_option = format!("-oDPkg::Lock::Timeout={}", deadline.duration_since(Instant::now()).as_secs() / 2);
+    if refreshes_lists {
+        // A failure is reported at the end, after installing what the old lists offer.
+        let _ = refresh_lists_if_due(&root, true);
+    }
     let (survey, plan) = plan_installation(&root, order)?;
     if !plan.simulation.installs.is_empty() {
         plan.require_free_space(&root, &survey.installed)?;
@@ -122,10 +126,6 @@ async fn download_packages(
 
 fn plan_installation(root: &Root, order: &InstallUpdates) -> Result<(AptSurvey, UpgradePlan), Failure> {
     let read = || AptSurvey::read(root).and_then(|survey| survey.plan_upgrade(root, order).map(|plan| (survey, plan)));
-    if order.versions.is_none() && !are_lists_newer_than(root, LISTS_CURRENT_FOR) {
-        // A failure is reported at the end, after installing what the old lists offer.
-        let _ = refresh_lists_if_due(root, true);
-    }
     let first = read()?;
     if !order.exact || first.1.missed.is_empty() {
         return Ok(first);
@@ -144,7 +144,7 @@ async fn run_before_and_plan_again(
     process: &mut JobProcess,
 ) -> Result<DownloadedPlan, RunError> {
     steps::run_before(process, &order.steps).await?;
-    match download_packages(order, process).await {
+    match download_packages(order, process, false).await {
         Ok(Ok(download)) => Ok(download),
         Ok(Err(JobSummary { end: JobEnd::Stopped, .. })) => Err(RunError::Interrupted),
         Ok(Err(_)) => Err(RunError::Failed(DOWNLOAD_FAILED.to_owned())),
@@ -166,7 +166,7 @@ async fn install_packages(
     let has_unsigned = plan.kept_back.first.iter().any(|package| package.why == KeptBackReason::Unsigned);
     let mut summary = if plan.simulation.installs.is_empty() {
         process.append_output_line("There are no updates to install.");
-        let reason = Message::from_str_lossy(NOTHING_LISTED).filter(|_| !has_unsigned);
+        let reason = Message::from_str_lossy(NOTHING_LISTED).filter(|_| !has_unsigned && order.versions.is_some());
         JobSummary { exit_code: Some(0), reason, ..process.build_summary(JobEnd::Done) }
     } else {
         let ended = tokio::select! {

@@ -592,7 +592,8 @@ impl Diagnosis {
 pub fn refused_orders_by_node(drafts: &[DraftLine]) -> BTreeMap<NodeId, Vec<RefusedOrder>> {
     let mut orders: BTreeMap<NodeId, Vec<RefusedOrder>> = BTreeMap::new();
     let mut accepted_later = BTreeSet::new();
-    for draft in drafts {
+    // A schedule has its own line for the nodes that lack it, and its own finding for a run.
+    for draft in drafts.iter().filter(|draft| draft.schedule.is_none()) {
         for outcome in &draft.outcomes {
             if outcome.refused.is_none() && (draft.kind.is_job() || draft.kind == OrderKind::CloneDecision) {
                 accepted_later.insert((&outcome.node_id, draft.kind));

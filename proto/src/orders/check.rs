@@ -81,8 +81,7 @@ impl SignedOrder {
             let now = self.check_revocation(&head, &body, &signers, context)?;
             (body, now)
         } else {
-            let rule = self.required_rule(&head, context.policy, context.roster);
-            check_policy(head.kind, &signers, context.actor, rule)?;
+            self.check_policies(&head, &signers, context.actor, context.policy, context.roster)?;
             self.check_issued_for_node(&head, &signers, context)?
         };
         if let Some(signed) = body.hostname()
@@ -112,6 +111,26 @@ impl SignedOrder {
         let order = memory.record_for_execution(VerifiedOrder { id: self.id(), head, body, signers, now }).ok()?;
         memory.mark_refused(self.id(), order.head(), code);
         Some(memory)
+    }
+
+    /// If a kind that the order includes is the obstacle, the refusal names that one.
+    fn check_policies(
+        &self,
+        head: &OrderHead,
+        signers: &[OwnerId],
+        actor: Actor,
+        policy: &OrderPolicy,
+        roster: &VerifiedRoster,
+    ) -> Result<(), OrderRefusal> {
+        let rule = self.required_rule(head, policy, roster);
+        check_policy(head.kind, signers, actor, rule).map_err(|refusal| {
+            let included = self.verified_body(head).map(|body| body.included_kinds()).unwrap_or_default();
+            match (refusal, included.into_iter().find(|kind| policy.stricter_rule(roster.policy(), *kind) == rule)) {
+                (OrderRefusal::KindForbidden(_), Some(kind)) => OrderRefusal::KindForbidden(kind),
+                (OrderRefusal::SecondOwnerNeeded(_), Some(kind)) => OrderRefusal::SecondOwnerNeeded(kind),
+                (refusal, _) => refusal,
+            }
+        })
     }
 
     /// Returns the stricter rule of both policies. No policy stops a revocation.
@@ -186,7 +205,7 @@ impl SignedOrder {
     ) -> Result<(), OrderRefusal> {
         let head = OrderHead::parse(&self.head_json).map_err(OrderRefusal::Malformed)?;
         let signers = self.claimed_signers()?;
-        check_policy(head.kind, &signers, actor, self.required_rule(&head, policy, roster))?;
+        self.check_policies(&head, &signers, actor, policy, roster)?;
         self.check_signers(&head, &signers, roster)
     }
 

@@ -270,6 +270,7 @@ pub(crate) const WRITES: &[(&str, usize)] = &[
     ("controller/src/bridge/queue.rs", 1),
     ("controller/src/parts/history.rs", 1),
     ("controller/src/parts/orders/drafts.rs", 1),
+    ("controller/src/parts/packages/mod.rs", 1),
     ("controller/src/parts/people/passkey_requests.rs", 1),
     ("controller/src/parts/people/sign_in.rs", 1),
     ("controller/src/parts/people/tokens.rs", 1),

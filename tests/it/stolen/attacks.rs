@@ -92,7 +92,8 @@ impl Attack {
             }
             Self::Viewer => refused(OrderCode::NotAnOwner),
             Self::EditedBody => refused(OrderCode::BodyMismatch),
-            // The worker carries out an order for whichever node it names.
+            // The worker carries out an order for whichever node it names, if it knows that one.
+            Self::OtherNode if kind == OrderKind::Schedule && !at_node => refused(OrderCode::NotPossible),
             Self::OtherNode => only(at_node, OrderCode::NotNamed),
             Self::OtherFleet => refused(OrderCode::OtherFleet),
             Self::Again => Some(Expected::Nothing),
@@ -281,11 +282,14 @@ fn chosen_challenge(nonce: &Digest, now: UnixTime) -> Challenge {
 impl AttackTarget {
     fn draft(&self, by: &TestOwner, act: Attack, change: impl FnOnce(&mut OrderHead)) -> Draft {
         let mut head = order_head(self.fleet, by, &self.node.node_id, self.kind, self.now, self.serial);
+        // Each attack is a distinct order, so no two share a file at the worker.
+        let place = u8::try_from(Attack::ALL.iter().position(|one| *one == act).unwrap()).unwrap();
         if let Terms::Once { nonce, .. } = &mut head.terms {
-            // Each attack is a distinct order, so no two share a file.
             let mut random = [self.serial; 32];
-            random[0] = u8::try_from(Attack::ALL.iter().position(|one| *one == act).unwrap()).unwrap();
+            random[0] = place;
             *nonce = Nonce::from_bytes(&random);
+        } else if self.kind.executors().contains(&Actor::Worker) {
+            head.issued_at = self.now.minus(std::time::Duration::from_secs(u64::from(place) + 1));
         }
         change(&mut head);
         Draft::new(head, &body(self.kind, &self.node, self.now, EVIL_KEY)).unwrap()

@@ -37,11 +37,19 @@ impl Schedules {
         &self.recorded
     }
 
-    pub(super) fn apply(&mut self, ScheduleChange { name, signed_at, version, stop }: &ScheduleChange) {
-        // A stop wins a tie.
-        if self.signed_at.get(name).is_some_and(|last| last > signed_at || (last == signed_at && stop.is_none())) {
+    /// Returns whether another order about its name wins. In a tie that is a stop, or else the first to arrive.
+    #[must_use]
+    pub fn outranks(&self, ScheduleChange { name, signed_at, version, stop }: &ScheduleChange) -> bool {
+        let is_current = || self.recorded.get(name).is_some_and(|it| Some(it.version) == *version && !it.paused);
+        let loses_tie = || stop.is_none() && !is_current();
+        self.signed_at.get(name).is_some_and(|last| last > signed_at || (last == signed_at && loses_tie()))
+    }
+
+    pub(super) fn apply(&mut self, change: &ScheduleChange) {
+        if self.outranks(change) {
             return;
         }
+        let ScheduleChange { name, signed_at, version, stop } = change;
         self.signed_at.insert(name.clone(), *signed_at);
         let former = self.recorded.remove(name).filter(|_| *stop == Some(ScheduleStop::Pause));
         let version = version.or_else(|| Some(former?.version));

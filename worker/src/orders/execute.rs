@@ -76,6 +76,9 @@ pub enum ExecuteError {
     /// A worker time has no room for another schedule.
     #[error("the fleet has {SCHEDULES_MAX} schedules, which is the limit; cancel some")]
     TooManySchedules,
+    /// Another order about the schedule is at least as late.
+    #[error("another order has just changed this schedule; see luciactl schedules, and give the command again")]
+    ScheduleChanged,
     /// Nodes carry out this kind, not the worker.
     #[error("this kind of order is carried out by the node, not the worker")]
     NotForWorker,

@@ -5,11 +5,14 @@ use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::{Body, OrderHead, ScheduleOrder};
 use lucia_proto::owners::schedules::ScheduleVersion;
 
-use super::execute::{Execute, ExecuteError, Execution, OrderContext, target_node};
+use super::execute::{Execute, ExecuteError, Execution, OrderContext, target_node, target_record};
 use crate::ledger::ScheduleChange;
 
 impl Execute for ScheduleOrder<Body> {
     fn execute(&self, head: &OrderHead, context: &OrderContext<'_>, now: UnixTime) -> Result<Execution, ExecuteError> {
+        if self.plan.is_some() {
+            target_record(head, context)?;
+        }
         let recorded = context.records.schedules().recorded();
         if self.plan.is_some() && !recorded.contains_key(&self.name) && recorded.len() >= SCHEDULES_MAX {
             return Err(ExecuteError::TooManySchedules);
@@ -21,6 +24,10 @@ impl Execute for ScheduleOrder<Body> {
             version: self.plan.as_ref().map(|_| ScheduleVersion::of(head.body_sha256, head.issued_at)),
             stop: self.stop,
         };
+        // Nodes would break a tie differently, so the controller must not deliver the loser.
+        if self.plan.is_some() && context.records.schedules().outranks(&change) {
+            return Err(ExecuteError::ScheduleChanged);
+        }
         Ok(Execution::Schedule { node: target_node(head)?.clone(), change })
     }
 }

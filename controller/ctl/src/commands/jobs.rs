@@ -21,6 +21,7 @@ use lucia_proto::orders::{
     Body, Draft, Exec, ExecStop, Interpreter, OrderBody as _, OrderCode, OrderId, OrderKind, OrderScript, Restart,
     RestartService, Script, ServiceName, parse_script_seconds, script_text,
 };
+use lucia_proto::owners::schedules::ScheduleName;
 use lucia_proto::pki::key::VerificationCode;
 use serde::Serialize;
 
@@ -50,6 +51,8 @@ problems! {
         RawNeedsOne = "", USAGE, ["--raw writes the output of a single node"], ["name one node, or use --whole"];
         NoScriptFile(file: String) = "not_found", NOT_FOUND, ["there is no script file \"{}\" on this computer", escape(file)],
             ["to run a command on the nodes, give it with -c"];
+        ASchedule(name: ScheduleName) = "not_a_script", FAILED, ["that order is about the schedule {name}"],
+            ["to end it: luciactl schedules cancel {name}. For the codes of its runs: luciactl schedules show {name}"];
         NotAScript(code: VerificationCode, kind: OrderKind) = "not_a_script", FAILED,
             ["cannot stop order {code} ({}): only scripts can be stopped", kind.as_str()],
             ["if it has waves, cancel those that have not started: luciactl orders cancel {code}{}",
@@ -420,6 +423,9 @@ async fn submit_stop(session: &Session, args: &StopArgs) -> Result<Vec<Draft>, F
     let view: DraftView = client.call(PeopleCall::Draft, &code).await?;
     // The id and the nodes come from bytes that hash to the typed code.
     let read = sign::parse_and_check_draft(&view.draft, &code, &me.fleet_digest())?;
+    if let Body::Schedule(order) = read.body() {
+        return Err(JobOrderError::ASchedule(order.name.clone()).into());
+    }
     let Body::Exec(script) = read.body() else {
         return Err(JobOrderError::NotAScript(code, read.head().kind).into());
     };

@@ -5,6 +5,7 @@ use lucia_daemon::clock::now;
 use lucia_people::api::packages::{ChangeLine, ChangeSet, PackageChangesView};
 use lucia_people::text::table::{Screen, Tone, plain_cell, plain_cell_or, render_table_or_message};
 use lucia_proto::base::glob::Glob;
+use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::UnixTime;
 
 use super::logs::parse_time;
@@ -38,10 +39,26 @@ pub(super) struct PackageHistoryArgs {
 
 pub(super) async fn show_package_history(session: &Session, args: &PackageHistoryArgs) -> Result<(), Failure> {
     let (client, out) = (&session.client, session.out);
-    let mut search = PackageSearch::new(client, &args.package, &args.nodes).await?;
-    search.filter.push(("since", args.since.to_string()));
-    let mut view = client.fetch_package_changes(&search.filter).await?;
-    view.sets.retain(|set| search.includes(&set.node_id));
+    let fetch = async |choice, node: Option<&String>| {
+        let mut search = PackageSearch::new(client, &args.package, choice).await?;
+        search.filter.extend(node.map(|name| ("node", name.clone())));
+        search.filter.push(("since", args.since.to_string()));
+        let mut view = client.fetch_package_changes(&search.filter).await?;
+        view.sets.retain(|set| search.includes(&set.node_id));
+        Ok::<_, Failure>(view)
+    };
+    // One name also stands for the nodes that had it before a removal or a new key.
+    let every_node = NodeChoice::default();
+    let by_name = match args.nodes.node_names().as_slice() {
+        [name] if args.nodes.label.is_empty() && name.parse::<Hostname>().is_ok() => {
+            Some(fetch(&every_node, Some(name)).await?)
+        }
+        _ => None,
+    };
+    let mut view = match by_name {
+        Some(view) if !view.sets.is_empty() => view,
+        _ => fetch(&args.nodes, None).await?,
+    };
     view.sets.reverse();
     view.sets.sort_by_key(|set| set.at);
     out.without_wrapping().print(&view, || format_changes(&view, args.since, out.screen))?;

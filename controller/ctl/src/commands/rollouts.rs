@@ -64,10 +64,14 @@ pub(super) async fn cancel_rollout(session: &Session, args: CancelArgs) -> Resul
         }
         view => (view?, None),
     };
-    let typed: DraftView = client.call(PeopleCall::Draft, code).await?;
+    let is_stack = view.waves.iter().any(|wave| wave.kind.is_state() && wave.kind.is_job());
+    let typed = if is_stack { Some(client.call::<DraftView>(PeopleCall::Draft, code).await?) } else { None };
     // A schedule's run ends with its window, whatever its kind.
-    let is_stack = typed.draft.parse().is_ok_and(|read| read.head().kind.is_job() && read.head().not_after().is_none());
-    if is_stack && sign_cancellations(session, code, typed, &view).await? > 0 {
+    let typed = typed.filter(|typed| !typed.draft.parse().is_ok_and(|read| read.head().schedule().is_some()));
+    let is_stack = typed.is_some();
+    if let Some(typed) = typed
+        && sign_cancellations(session, code, typed, &view).await? > 0
+    {
         (view, refusal) = (fetch_as_rollout(client, code).await?, None);
     }
     refusal.map_or(Ok(()), Err)?;

@@ -132,7 +132,7 @@ struct InstallArgs {
     #[arg(long)]
     restart_services: bool,
     /// Show what would be installed where, and sign nothing.
-    #[arg(long, conflicts_with = "every")]
+    #[arg(long, conflicts_with_all = ["every", "schedule_name"])]
     dry_run: bool,
     #[command(flatten)]
     options: JobOptions,
@@ -348,7 +348,7 @@ async fn pin_versions(
         let unused = abbreviated_list(order.only.iter().filter(|glob| !is_used(glob)), true);
         return Ok(unknown
             .into_iter()
-            .chain(unused.map(|globs| format!("Warning: no pending update matches {globs}.")))
+            .chain(unused.map(|globs| format!("Warning: none of these updates matches {globs}.")))
             .collect());
     };
     let code = resolve_order_code(&session.client, earlier, args.options.yes).await?;
@@ -459,7 +459,7 @@ impl<'a> DryRunReport<'a> {
         };
         let rows = Vec::from_iter(self.packages.iter().map(row));
         let table = if rows.is_empty() {
-            "No updates are pending.\n".to_owned()
+            "There is nothing to install.\n".to_owned()
         } else {
             render_table(&["PACKAGE", "VERSION", "CHANGE", "NODES"], &rows, screen)
         };

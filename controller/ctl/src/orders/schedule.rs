@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use lucia_people::api::calls::PeopleCall;
-use lucia_people::api::schedules::{ScheduleLine, ScheduleState, SchedulesView};
+use lucia_people::api::order_state::NodeStage;
+use lucia_people::api::schedules::{ON_ITS_WAY, ScheduleLine, ScheduleState, SchedulesView};
 use lucia_people::api::waves::{BadPlan, WaveRules, count_waves, plan_orders};
 use lucia_people::text::update_text::describe_unlisted_count;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::labels::Labels;
 use lucia_proto::base::limits::{ORDER_NODES_MAX, SCHEDULES_MAX, SCRIPT_MAX};
-use lucia_proto::base::text::{escape, format_bytes, format_duration};
+use lucia_proto::base::text::{escape, format_bytes, format_duration, pluralize};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::timetable::{RUNS_SHOWN, Timetable};
 use lucia_proto::orders::{
@@ -27,12 +28,11 @@ use crate::orders::job_targets::JobTargets;
 use crate::orders::sign::{self, SignError};
 use crate::orders::timetable::ScheduleOptions;
 use crate::orders::{order, state_orders, worker_time};
-use crate::output::print_note;
 use crate::problem::{FAILED, Failure, USAGE, problems};
 use crate::session::Session;
 use crate::trust::{self, POLL_GAP, WORKER_WAIT};
 
-const DELIVERY_WAIT: Duration = Duration::from_secs(5);
+const DELIVERY_WAIT: Duration = Duration::from_secs(15);
 
 problems! {
     /// Why a schedule was not signed, or is not confirmed.
@@ -43,6 +43,8 @@ problems! {
             ["give a longer --window, a shorter --pause, or larger waves with --then"];
         Plan(why: BadPlan) = "", USAGE, ["nothing was ordered: {why}"];
         TooMany = "registry_full", FAILED, ["the fleet has {SCHEDULES_MAX} schedules, which is the limit"], ["see luciactl schedules, and cancel some"];
+        Lacking(name: ScheduleName) = "not_done", NOT_DONE, ["the schedule {name} is active, but not on all its nodes"],
+            ["a node that is off gets it when it is back; see luciactl schedules show {name}"];
         Unconfirmed(name: ScheduleName, code: VerificationCode) = "not_confirmed", NOT_DONE,
             ["order {code} is signed, but the worker has not confirmed it, so schedule {name} may still be as it was"],
             ["See luciactl orders result {code}, and on the worker's host: lucia-enrollment-worker status"];
@@ -105,7 +107,7 @@ pub(crate) async fn submit_or_schedule(
         order: ScheduleOrder { name, plan: Some(plan), stop: None },
         nodes: targets.ids(),
         date,
-        warning: format!("{warning}\n{replaces}").trim().to_owned(),
+        warning: format!("{warning}\n{replaces}"),
         assume_yes: targets.options().yes,
         no_wait: targets.options().no_wait,
     };
@@ -162,7 +164,8 @@ impl ScheduleChange<'_> {
         let first = drafts.first().ok_or(crate::select::SelectionError::NoNodes)?;
         let version = ScheduleVersion::of(first.parse().map_err(SignError::Draft)?.head().body_sha256, self.date);
         let code = OrderId::from_head_json(&first.head_json).verification_code();
-        sign::show_and_confirm(session, me, &drafts, &self.warning, self.assume_yes).await?;
+        let warning = format!("{}\n{}", self.warning.trim(), describe_open_run(client, name).await.unwrap_or_default());
+        sign::show_and_confirm(session, me, &drafts, warning.trim(), self.assume_yes).await?;
         sign::submit_and_sign_all(client, me, &drafts).await?;
 
         let is_shown = |recorded: Option<&RecordedSchedule>| match stop {
@@ -175,34 +178,49 @@ impl ScheduleChange<'_> {
             return Err(ScheduleError::Unconfirmed(name.clone(), code).into());
         }
         let line = if confirmed && stop.is_none() { wait_for_nodes(client, name).await } else { None };
-        let lacking = line.as_ref().map(describe_lacking_nodes).filter(|nodes| !nodes.is_empty());
-        if let Some(nodes) = lacking {
-            print_note(&format!("These nodes do not have it:\n  {}", nodes.join("\n  ")));
-        }
+        let lacking = line.as_ref().map(describe_lacking_nodes).unwrap_or_default();
         let next_runs = Vec::from_iter(plan.iter().flat_map(|plan| plan.times.runs_after(self.date).take(RUNS_SHOWN)));
         let text = match (plan.as_ref().zip(next_runs.first()), stop) {
             _ if !confirmed => format!("Signed order {code}. To see whether it is in force: luciactl schedules\n"),
+            _ if !lacking.is_empty() => format!("These nodes do not have it:\n  {}\n", lacking.join("\n  ")),
             (Some((plan, due)), _) => format!(
-                "The schedule {name} is active, and runs next at {}. To see it: luciactl schedules show {name}\n",
-                plan.times.format_time(*due)
+                "The schedule {name} is active, and runs next at {} {}. To see it: luciactl schedules show {name}\n",
+                plan.times.format_time(*due),
+                escape(plan.times.zone.as_str())
             ),
             (None, Some(ScheduleStop::Pause)) => {
                 format!("The schedule {name} is paused. To sign it again: luciactl schedules resume {name}\n")
             }
             (None, _) => format!("The schedule {name} is canceled.\n"),
         };
-        session.out.print(&ScheduleReceipt { name, code, confirmed, next_runs }, || text)
+        session.out.print(&ScheduleReceipt { name, code, confirmed, next_runs }, || text)?;
+        if lacking.is_empty() { Ok(()) } else { Err(ScheduleError::Lacking(name.clone()).into()) }
     }
 }
 
-/// Returns the schedule's line once the controller shows the change and all nodes have it, or after a few seconds.
+async fn fetch_line(client: &Client, name: &ScheduleName) -> Option<ScheduleLine> {
+    let view: SchedulesView = client.call(PeopleCall::Schedules, &"").await.ok()?;
+    view.schedules.iter().find(|line| line.name == *name).cloned()
+}
+
+/// Any order about a schedule ends its run on the nodes that have not started it.
+async fn describe_open_run(client: &Client, name: &ScheduleName) -> Option<String> {
+    let line = fetch_line(client, name).await?;
+    let waiting = line.last_runs.first()?.stages.iter().find(|one| one.stage == NodeStage::Waiting)?;
+    Some(format!(
+        "Warning: its current run has yet to start on {}, and this ends it there.",
+        pluralize(waiting.count.into(), "node")
+    ))
+}
+
+/// Returns the schedule's line once the controller shows the change and no delivery is under way, or after some seconds.
 async fn wait_for_nodes(client: &Client, name: &ScheduleName) -> Option<ScheduleLine> {
     let deadline = Instant::now() + DELIVERY_WAIT;
     loop {
-        let view: SchedulesView = client.call(PeopleCall::Schedules, &"").await.ok()?;
-        let line = view.schedules.iter().find(|line| line.name == *name)?;
-        if (line.state != ScheduleState::Pending && line.lacking.count == 0) || Instant::now() > deadline {
-            return Some(line.clone());
+        let line = fetch_line(client, name).await?;
+        let is_coming = line.lacking.first.iter().any(|node| node.reason.as_str() == ON_ITS_WAY);
+        if (line.state != ScheduleState::Pending && !is_coming) || Instant::now() > deadline {
+            return Some(line);
         }
         sleep(POLL_GAP).await;
     }

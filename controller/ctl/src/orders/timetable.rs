@@ -102,7 +102,9 @@ pub(crate) fn build_timetable(
     end: Option<ScheduleEnd>,
 ) -> Result<Timetable, TimetableError> {
     let unknown = || TimetableError::UnknownZone(zone_name.to_owned());
-    let zone = TimeZone::get(zone_name).ok().filter(|zone| !zone.is_unknown()).ok_or_else(unknown)?;
+    // These files mean another zone on each computer.
+    let is_local = ["localtime", "posixrules", "Factory"].iter().any(|name| name.eq_ignore_ascii_case(zone_name));
+    let zone = TimeZone::get(zone_name).ok().filter(|zone| !zone.is_unknown() && !is_local).ok_or_else(unknown)?;
     let until = match end.unwrap_or(ScheduleEnd::After(USUAL_LIFETIME)) {
         ScheduleEnd::After(span) => from.plus(span),
         ScheduleEnd::Day(day) => {

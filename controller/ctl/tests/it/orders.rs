@@ -145,6 +145,7 @@ pub(crate) fn drafts_view(world: &OrderWorld, of: &[(&Draft, DraftState, Vec<Out
             at: world.now,
             drafted_by: "owner:alice".parse().unwrap(),
             schedule: None,
+            awaits_worker: false,
             stages: (outcomes.iter())
                 .map(|one| StageOnNode {
                     reason: None,

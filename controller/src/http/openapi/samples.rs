@@ -321,7 +321,7 @@ fn people() -> Vec<Sample> {
             "DraftsView",
             json!({"serverTime": AT, "drafts": [{
                 "code": CODE, "intent": HASH, "kind": "ssh-key", "about": "alice: +laptop", "owner": ID, "signers": [ID], "state": "signed", "at": AT,
-                "draftedBy": "owner:alice", "schedule": "weekly", "handedOut": true, "outcomes": [{"nodeId": ID, "at": AT, "refused": "expired"}],
+                "draftedBy": "owner:alice", "schedule": "weekly", "awaitsWorker": true, "handedOut": true, "outcomes": [{"nodeId": ID, "at": AT, "refused": "expired"}],
                 "gone": [{"nodeId": ID, "hostname": "web-1", "removedAt": AT}], "stages": [{"nodeId": ID, "stage": "done", "reason": "x"}], "wave": wave(),
             }]}),
         ),

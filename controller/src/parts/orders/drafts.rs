@@ -445,6 +445,7 @@ impl Orders {
         let line = |entry: &TrackedOrder| {
             let stages = entry.node_stages(now, self);
             let shown = stages.iter().filter(|_| entry.row.signed_at.is_some());
+            let changed = if let Body::Schedule(order) = &entry.body { Some(&order.name) } else { None };
             DraftLine {
                 code: entry.id.verification_code(),
                 order_id: entry.id,
@@ -464,7 +465,8 @@ impl Orders {
                 handed_out: self.may_have_been_delivered(entry, now),
                 at: entry.row.at,
                 drafted_by: entry.row.drafted_by.clone(),
-                schedule: entry.head.schedule().cloned(),
+                schedule: changed.or_else(|| entry.head.schedule()).cloned(),
+                awaits_worker: changed.is_some() && entry.row.signed_at.is_some() && entry.row.worker.is_none(),
                 outcomes: entry.outcomes(),
                 wave: self.wave_view(orders, entry, now),
             }

@@ -83,12 +83,17 @@ impl Orders {
 
     fn open_due_runs(&self, book: &mut OrderBook, now: UnixTime) -> Result<(), Refusal> {
         let Some((roster, register)) = self.people.verified_roster().zip(self.fleet.register()) else { return Ok(()) };
-        let plan = |known: &ScheduleOrders<'_>| {
-            let due = known.schedule.plan.times.last_due(now).filter(|due| !known.runs.contains_key(due))?;
-            let is_running = matches!(known.state(&roster, now), ScheduleState::Active | ScheduleState::Ended);
-            is_running.then(|| self.plan_run(known, due, &register, now))
-        };
-        let runs = Vec::from_iter(current_schedules(book.all()).values().filter_map(plan));
+        let mut runs = Vec::new();
+        for known in current_schedules(book.all()).values() {
+            // An outage may have covered several.
+            let times = &known.schedule.plan.times;
+            let dues =
+                std::iter::successors(times.last_due(now), |due| times.last_due(due.minus(Duration::from_secs(1))));
+            let dues = Vec::from_iter(dues.take(RUNS_SHOWN).filter(|due| !known.runs.contains_key(due)));
+            if !dues.is_empty() && matches!(known.state(&roster, now), ScheduleState::Active | ScheduleState::Ended) {
+                runs.extend(dues.into_iter().rev().map(|due| self.plan_run(known, due, &register, now)));
+            }
+        }
         runs.into_iter().try_for_each(|orders| self.store_run(book, orders, now))
     }
 

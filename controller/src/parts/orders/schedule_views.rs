@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use lucia_people::api::order_state::NodeStage;
 use lucia_people::api::schedules::{
-    FailedRun, LackingNode, RunLine, ScheduleLine, ScheduleState, SchedulesView, StageCount,
+    FailedRun, LackingNode, ON_ITS_WAY, RunLine, ScheduleLine, ScheduleState, SchedulesView, StageCount,
 };
 use lucia_people::text::display::describe_order_refusal;
 use lucia_people::text::name_order::natural_sort_key;
@@ -81,7 +81,10 @@ impl Orders {
                 else {
                     continue;
                 };
-                let refusal = run.node_outcome(node).and_then(|outcome| outcome.refused).map(describe_order_refusal);
+                let refusal = run.node_outcome(node).and_then(|outcome| outcome.refused).map(|code| match code {
+                    OrderCode::NotPossible => "the schedule was signed again or stopped during the run",
+                    code => describe_order_refusal(code),
+                });
                 let reason = self.summary_on_node(run, node, stage).and_then(|summary| summary.reason);
                 failed.push(FailedRun {
                     schedule: known.schedule.name.clone(),
@@ -166,7 +169,7 @@ impl Orders {
                 None => self
                     .fleet
                     .delivery_wait_reason(node, false, supports)
-                    .map_or("it is on its way", |why| why.describe())
+                    .map_or(ON_ITS_WAY, |why| why.describe())
                     .to_owned(),
             },
         )

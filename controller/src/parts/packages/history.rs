@@ -17,6 +17,7 @@ use crate::lock::lock;
 use crate::parts::orders::JobPeriod;
 use crate::refusal::Refusal;
 use crate::store::packages::changes::{ChangeGroup, ChangeStore, ChangesRow, ROW_ORDERS_MAX, RowMark};
+use crate::store::results::treat_damaged_as_missing;
 
 /// How long a row stays open on a node that always has a job, or is off.
 const OPEN_MAX: Duration = Duration::from_secs(25 * 3600);
@@ -28,22 +29,27 @@ const CHANGES_READ_MAX: usize = 100_000;
 
 impl Packages {
     /// Assigns the changes of an open row to the jobs that are known now.
-    pub(super) fn with_orders(&self, node: &NodeId, mut row: ChangesRow) -> ChangesRow {
+    pub(super) fn with_orders(&self, node: &NodeId, mut row: ChangesRow) -> Result<ChangesRow, Failure> {
         let [former_changed_at, changed_at] = row.between;
         let suspect = |JobPeriod { id, order, ended_at, .. }| {
             // Without its result, a job is still known by its time.
-            let stored = (order.kind == OrderKind::InstallUpdates).then(|| self.results.read_result(id, node).ok());
-            SuspectJob { order, ended_at, result: stored.flatten().flatten().and_then(|row| row.result.updates) }
+            let stored = (order.kind == OrderKind::InstallUpdates).then(|| self.results.read_result(id, node));
+            let stored = treat_damaged_as_missing(stored.unwrap_or(Ok(None)))?;
+            Ok(SuspectJob { order, ended_at, result: stored.and_then(|row| row.result.updates) })
         };
         let jobs = self.orders.package_jobs_between(node, former_changed_at, changed_at);
-        let jobs = Vec::from_iter(jobs.into_iter().take(ROW_ORDERS_MAX).map(suspect));
+        let jobs = jobs.into_iter().take(ROW_ORDERS_MAX).map(suspect).collect::<Result<Vec<_>, Failure>>()?;
         row.groups = group_by_order(row.groups.into_iter().flat_map(|group| group.changes), changed_at, &jobs);
-        row
+        Ok(row)
     }
 
     fn read_with_orders(&self, node: &NodeId, mark: RowMark) -> Result<Option<ChangesRow>, Failure> {
-        let row = mark.read(&self.database, node)?;
-        Ok(row.map(|row| if mark.is_open { self.with_orders(node, row) } else { row }))
+        match mark.read(&self.database, node)? {
+            Some(row) if mark.is_open => self.with_orders(node, row).map(Some),
+            // It may have been closed since the mark was read.
+            None if mark.is_open => mark.closed().read(&self.database, node),
+            row => Ok(row),
+        }
     }
 
     pub(super) fn tidy_changes(&self, changes: &mut ChangeStore) -> Result<(), Failure> {
@@ -71,13 +77,16 @@ impl Packages {
         let since = now.minus(PACKAGE_HISTORY_AGE_MAX).max(filter.since.unwrap_or(UnixTime::EPOCH));
         let is_in_range =
             |mark: &&RowMark| since <= mark.received_at() && filter.before.is_none_or(|it| mark.number < it);
-        // Locked while rows are read, because closing one changes its id.
-        let rows = lock(&self.rows);
         let mut marks = Vec::new();
-        for (node, own) in rows.changes.marks() {
-            if let Some(name) = names.get(node).filter(|name| filter.matches_node(node, name, &self.labels)) {
+        for (node, own) in lock(&self.rows).changes.marks() {
+            let chosen = names.get_key_value(node).filter(|(_, name)| filter.matches_node(node, name, &self.labels));
+            if let Some((node, name)) = chosen {
                 marks.extend(own.iter().filter(is_in_range).map(|mark| (node, name, *mark)));
             }
+        }
+        if marks.len() > ROWS_READ_MAX {
+            marks.select_nth_unstable_by_key(ROWS_READ_MAX, |(.., mark)| Reverse(mark.number));
+            marks.truncate(ROWS_READ_MAX + 1);
         }
         marks.sort_unstable_by_key(|(.., mark)| Reverse(mark.number));
         let (mut view, mut read, mut found) =

@@ -118,7 +118,7 @@ impl Packages {
             (!lines.is_empty()).then(|| ChangesRow::new(at, [former.version.changed_at, version.changed_at], lines))
         });
         let is_open = !self.fleet.has_reported_all_jobs(node);
-        let row = row.map(|row| if is_open { row } else { self.with_orders(node, row) });
+        let row = row.map(|row| if is_open { Ok(row) } else { self.with_orders(node, row) }).transpose()?;
         lists.replace(node, version, packages, |writes| match &row {
             Some(row) => changes.append(&self.database, writes, (node, row), is_open, now),
             None => self.database.commit(writes),

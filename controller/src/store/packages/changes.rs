@@ -74,6 +74,10 @@ impl RowMark {
         UnixTime::from_secs(self.number / 1000)
     }
 
+    pub(crate) const fn closed(self) -> Self {
+        Self { is_open: false, ..self }
+    }
+
     fn id(self, node: &NodeId) -> String {
         format!("{CHANGES}{node}/{:016}{}", self.number, if self.is_open { OPEN } else { "" })
     }

@@ -233,7 +233,8 @@ impl Connection {
         Ok(rows)
     }
 
-    /// Returns the distinct first `length` characters of the ids that start with a hex digit.
+    /// Returns the distinct first `length` characters of the ids that start with a hex digit. That leaves out the rows of
+    /// packages, which share the table of usage history.
     pub(crate) fn id_prefixes(&mut self, table: Table, length: usize) -> Result<Vec<String>, Failure> {
         let rows = self.query(
             format!("SELECT DISTINCT substr(id, 1, {length}) FROM {table} WHERE id < 'g' LIMIT {PREFIXES_MAX}"),

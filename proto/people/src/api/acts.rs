@@ -138,6 +138,10 @@ impl Act {
     pub fn describe_subject(&self) -> String {
         let script = self.script_name.as_ref().map(|name| format!("saved script {name}"));
         let script = script.or_else(|| Some(escape(&script_headline(self.script.as_deref()?))));
+        let about = self.about.as_ref().map_or("", |about| about.as_str());
+        let is_scheduled = self.kind == Some(OrderKind::Schedule) || about.starts_with("schedule ");
+        let schedule = about.split_inclusive(": ").next().filter(|_| is_scheduled).unwrap_or_default();
+        let script = script.map(|script| escape(schedule) + &script);
         let token = self.token.as_ref().map(|token| format!("token {token}"));
         script.or(token).or_else(|| self.about.as_ref().map(|about| escape(about.as_str()))).unwrap_or_default()
     }

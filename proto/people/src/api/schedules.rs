@@ -22,6 +22,8 @@ use crate::text::update_text::describe_unlisted_count;
 
 /// A schedule that ends within this time is a finding.
 pub const END_WARNING: Duration = Duration::from_secs(30 * 86_400);
+/// Why a node lacks a schedule, if nothing is wrong.
+pub const ON_ITS_WAY: &str = "it is on its way";
 /// The nodes that a line names with their problem. The others are counted.
 const PROBLEMS_LISTED: usize = 16;
 /// At least the number of stages.

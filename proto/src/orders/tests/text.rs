@@ -217,6 +217,13 @@ fn description_contains_everything_signed() {
             Body::parse(*kind, &other.to_string()).unwrap().describe(&mut others);
             assert!(!text.contains(&others.join("\n")), "{kind:?}: {pointer}");
         }
+        if let Body::Schedule(ScheduleOrder { plan: Some(plan), .. }) = read.body() {
+            let mut job = Vec::new();
+            plan.job.body().describe(&mut job);
+            body["plan"]["job"] = job.into();
+            body["plan"]["times"]["windowSeconds"] = "within 2 h".into();
+            body["plan"]["times"]["offsets"][0]["minutes"] = "UTC+01:00".into();
+        }
         if let Body::Stack(stack) = read.body() {
             body["logKey"] = stack.log_readers()[0].key().fingerprint().to_string().into();
         }

@@ -150,8 +150,11 @@ fn worker_time_lists_current_schedules_except_for_removed_nodes() {
     let submit = |body: Body, second| {
         let head = OrderHead::parse(&story.by_alice(&node, &remove_body(&node), 0).head_json).unwrap();
         let head = OrderHead { kind: body.kind(), issued_at: NOW.minus(secs(second)), terms: Terms::State, ..head };
-        story.controller.submit_order(&crate::fixture::signed(&Draft::new(head, &body).unwrap(), &[&owners::alice()]));
+        let id = story
+            .controller
+            .submit_order(&crate::fixture::signed(&Draft::new(head, &body).unwrap(), &[&owners::alice()]));
         story.run_cycle(NOW);
+        story.controller.outcome(id).unwrap().outcome.refused
     };
     let paused = |random, with_labels| {
         story.controller.request_freshness_with(&node.node_id, random, with_labels);
@@ -161,7 +164,10 @@ fn worker_time_lists_current_schedules_except_for_removed_nodes() {
     };
     let set = || OrderWorld::new(NOW).body(OrderKind::Schedule);
     let stop = |stop| Body::Schedule(ScheduleOrder { name: "weekly".parse().unwrap(), plan: None, stop: Some(stop) });
-    submit(set(), 9);
+    assert_eq!(submit(set(), 9), None);
+    let Body::Schedule(mut rival) = set() else { panic!() };
+    rival.plan.as_mut().unwrap().times.window_seconds = 60;
+    assert_eq!(submit(Body::Schedule(rival), 9), Some(OrderCode::NotPossible));
     assert_eq!([paused(1, true), paused(2, false)], [Some(vec![false]), None]);
     submit(stop(ScheduleStop::Pause), 8);
     assert_eq!(paused(3, true), Some(vec![true]));

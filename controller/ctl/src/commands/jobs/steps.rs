@@ -24,6 +24,7 @@ problems! {
     /// Why a run was not ordered, or not for all nodes.
     enum StepsError {
         TooManyPatterns(option: &'static str) = "", USAGE, ["{option} takes at most {GLOBS_MAX} names"], ["use a pattern, such as 'lib*'"];
+        Script(option: &'static str, why: String) = "script_invalid", USAGE, ["{option}: {why}"];
         TooLarge(bytes: usize) = "order_too_large", USAGE,
             ["nothing was ordered: the order has {}, and the limit is {}.", format_bytes(*bytes as u64), format_bytes(ORDER_BODY_MAX as u64)],
             ["Shorten its scripts. For a long list of packages, choose the nodes of one release at a time, or sign no list with --latest."];
@@ -55,15 +56,21 @@ pub(in crate::commands) struct StepOptions {
 impl StepOptions {
     /// Reads the scripts.
     pub(in crate::commands) fn to_steps(&self) -> Result<Box<RunSteps>, Failure> {
-        let read = |file: &PathBuf| {
+        let parse = |file: &PathBuf| {
             let text = scripts::read_script(file, SCRIPT_MAX)?;
             let script = Script::new(text.as_bytes()).map_err(ScriptError::Invalid)?;
             Ok::<_, Failure>(StepScript { interpreter: scripts::choose_interpreter(&text, None)?, script })
         };
+        let read = |option, file: &Option<PathBuf>| {
+            file.as_ref().map(parse).transpose().map_err(|failure| {
+                let why = failure.downcast_ref::<ScriptError>().map_or_else(|| failure.message(), ToString::to_string);
+                StepsError::Script(option, why)
+            })
+        };
         Ok(Box::new(RunSteps {
-            before: self.before.as_ref().map(read).transpose()?,
-            check: self.check.as_ref().map(read).transpose()?,
-            after: self.after.as_ref().map(read).transpose()?,
+            before: read("--before", &self.before)?,
+            check: read("--check", &self.check)?,
+            after: read("--after", &self.after)?,
             timeout_seconds: self.timeout,
             ignore_unhealthy: bounded_globs("--ignore-unhealthy", &self.ignore_unhealthy)?,
         }))

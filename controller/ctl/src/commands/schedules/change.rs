@@ -143,7 +143,8 @@ async fn sign_again(
     trust::require_signing_permission(client, me, &[OrderKind::Schedule]).await?;
     let current = fetch_current(session, me, name, assume_yes).await?;
     let date = next_issue_time(client, me, name).await?;
-    let (end, CurrentSchedule { plan: old, nodes, warning, .. }) = (choose_end(&current, date)?, current);
+    let (end, CurrentSchedule { plan: old, nodes, warning, is_paused }) = (choose_end(&current, date)?, current);
+    let warning = format!("{warning}\n{}", if is_paused { "It is paused now. This resumes it." } else { "" });
     let times = build_timetable(old.times.every, old.times.zone.as_str(), old.times.window(), date, end)?;
     let job = with_current_readers(session, me, old.job.body()).await?;
     let order = ScheduleOrder {
@@ -170,7 +171,10 @@ pub(super) async fn stop(
     // After a restore of the worker, only the controller may still list it.
     let listed = client.call::<SchedulesView>(PeopleCall::Schedules, &"").await;
     let is_listed = listed.is_ok_and(|view| view.schedules.iter().any(|line| line.name == name));
-    if !is_listed && trust.schedules().is_none_or(|recorded| !recorded.contains_key(&name)) {
+    // It may wait for a second owner, or an earlier cancellation for the worker.
+    let is_named = |order: &KnownOrder| matches!(&order.body, Body::Schedule(order) if order.name == name);
+    let was_signed = stop == ScheduleStop::Cancel && known.iter().any(is_named);
+    if !is_listed && !was_signed && trust.schedules().is_none_or(|recorded| !recorded.contains_key(&name)) {
         return Err(ChangeError::Unknown(name).into());
     }
     // A clock that is behind must not date it before the schedule.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lucia_people::api::schedules::{ScheduleLine, ScheduleState};
+use lucia_people::api::schedules::{RunLine, ScheduleLine, ScheduleState};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::wave_size::WaveSize;
 use lucia_proto::orders::{Body, OrderHead, Schedule, ScheduleOrder, SchedulePlan, ScheduleStop, ScheduleWaves};
@@ -171,6 +171,19 @@ fn waves_stop_after_a_failure_and_absent_nodes_go_last() {
     story.world.advance(WINDOW);
     assert!(story.nodes_offered_an_order(&nodes).is_empty(), "the window is over");
     assert_eq!(story.last_run(), "2 missed, 1 done");
+}
+
+#[test]
+fn outage_over_several_runs_leaves_each_as_missed() {
+    let story = JobFixture::new();
+    story.schedule(&[&story.node], |_| ());
+    story.world.parts.flush();
+    story.go_to_next_run();
+    story.world.advance(HOUR + WINDOW);
+    let story = story.restart();
+    story.world.parts.tick();
+    assert_eq!(Vec::from_iter(story.line().last_runs.iter().map(RunLine::summary)), ["1 missed"; 2]);
+    assert!(story.alerts()[0].contains("the controller was down"), "{:?}", story.alerts());
 }
 
 #[test]

@@ -67,9 +67,12 @@ pub struct DraftLine {
     pub at: UnixTime,
     /// Who submitted it: an owner, or the operator.
     pub drafted_by: Label,
-    /// The schedule, if this is one of its runs.
+    /// The schedule that it changes, or of which it is a run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schedule: Option<ScheduleName>,
+    /// Whether `outcomes` lacks the worker's, because nodes get the stop of a schedule without waiting for it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_worker: bool,
     /// Its stage on each node that carries it out, once it is signed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub stages: Vec<StageOnNode>,
@@ -167,10 +170,11 @@ impl DraftLine {
     /// Returns each outcome with its reporter. For an order that the worker carries out, the worker reports first, then
     /// the node, and last the controller if it could not do its part.
     pub fn outcomes_by_actor(&self) -> impl Iterator<Item = (Actor, &Outcome)> {
-        let has_worker = self.kind.executors().contains(&Actor::Worker);
+        let has_worker = self.kind.executors().contains(&Actor::Worker) && !self.awaits_worker;
         self.outcomes.iter().enumerate().map(move |(at, outcome)| match (has_worker, at) {
             (true, 0) => (Actor::Worker, outcome),
             (true, 1) | (false, _) => (Actor::Node, outcome),
+            (true, _) if self.schedule.is_some() => (Actor::Node, outcome),
             (true, _) => (Actor::Controller, outcome),
         })
     }
@@ -190,6 +194,9 @@ impl DraftLine {
         for (actor, outcome) in self.outcomes_by_actor().filter(|(actor, _)| *actor != Actor::Node) {
             let name = if actor == Actor::Worker { "worker" } else { "controller" };
             names.entry(self.stage_after(actor, outcome)).or_default().push(name.to_owned());
+        }
+        if self.awaits_worker {
+            names.entry(NodeStage::Waiting).or_default().push("worker".to_owned());
         }
         let mut nodes: Vec<_> = self.stages.iter().map(|one| (one.stage, node_name(&one.node_id))).collect();
         nodes.sort_by_cached_key(|(_, name)| natural_sort_key(name));

@@ -40,6 +40,10 @@ fn follow_the_guide(fleet: &Quickstart) {
         changes.run_next(alice);
         assert_eq!(states().trim(), expected);
     }
+    alice.run("luciactl schedules cancel weekly --yes; ! luciactl schedules cancel weekyl --yes");
+    sh(&fleet.servers["web-2"], "lucia-node-agent policy forbid restart-service");
+    let lacking = alice.run("luciactl restart web-2 --service nginx --every 04:00 --name nginx --yes || test $? = 2");
+    assert!(lacking.contains("web-2: its policy forbids it"), "{lacking}");
 }
 
 fn runs_go_on_without_the_controller(fleet: &Quickstart) {
@@ -52,7 +56,7 @@ fn runs_go_on_without_the_controller(fleet: &Quickstart) {
     eventually(&fleet.site, "test $(luciactl schedules show minutely | grep -c ': 1 done') -ge 2");
     let shown = root(&fleet.site).run("luciactl schedules show minutely | grep -m 1 ': 1 done'");
     assert!(alice.run(&format!("luciactl orders result {}", last_code(&shown))).contains("web-1: done"));
-    sh(&fleet.site, "luciactl audit | grep 'schedule minutely'");
+    sh(&fleet.site, "luciactl audit --grep minutely | grep 'schedule minutely: date'");
     // None is early, and no minute has two.
     assert!(ok(start_delays(fleet, "web-1")).iter().all(|delay| *delay > -1.0));
     assert_eq!(sh(server, "awk '{print int($1 / 60)}' /var/log/starts | uniq -d"), "");

@@ -30,7 +30,7 @@ fn kills_around_a_start_repeat_and_lose_nothing() {
             kills += kill(server, 1200, AGENT).iter().count();
         }
         assert!(kills >= rounds(30, 200), "{kills}");
-        // The last start is over, and the next has not come.
+        // The last start has ended, and the next has not come.
         eventually(server, "test $(date +%-S) -ge 40 -a $(date +%-S) -lt 45");
         let started = (0..SCHEDULES).map(|number| sh(server, &format!("cat /var/log/run-{number}")));
         let started = Vec::from_iter(started);
