@@ -160,7 +160,7 @@ impl Failure {
         let exit_status = match self.outcome {
             // The earlier orders take effect, so "nothing was done" would be false.
             Some(SigningOutcome::Partial { .. }) => FAILED,
-            _ if self.exit_status < USAGE => NOT_RUN,
+            _ if self.exit_status == FAILED => NOT_RUN,
             _ => self.exit_status,
         };
         Self { exit_status, ..self }
