@@ -22,6 +22,7 @@ mod lists;
 mod modules;
 mod packages;
 mod passkey;
+mod schedules;
 mod servers;
 mod snapshot;
 mod status;

@@ -13,6 +13,7 @@ fn fleet_patches_itself_without_an_owner() {
     after_setup("patch-schedule", Suite::Trixie, 2, |lab, fleet| {
         fleet.servers.values().for_each(shorten_heartbeats);
         ok(schedule::play(lab, fleet, &Timeline::stderr()));
+        eventually(&fleet.site, "test $(luciactl updates history --package shop | grep -c 'schedule patch') = 3");
     });
 }
 
@@ -74,8 +75,7 @@ fn long_run_displaces_the_next_and_can_be_stopped(fleet: &Quickstart) {
 
 fn retry_of_a_failed_run_ends_its_alert(fleet: &Quickstart) {
     eventually(&fleet.site, "luciactl alerts | grep 'schedule fragile'");
-    let why = sh(&fleet.site, "luciactl why web-1 || true");
-    assert_eq!(why.matches("luciactl orders result").count(), 1, "{why}");
+    eventually(&fleet.site, "test $(luciactl why web-1 | tee /dev/stderr | grep -c 'luciactl orders result') = 1");
     sh(&fleet.servers["web-1"], "touch /run/mended");
     let failed = sh(&fleet.site, "luciactl schedules show fragile | grep -m 1 ': 1 failed'");
     assert!(owner(fleet).run(&format!("luciactl orders retry {}", last_code(&failed))).contains("web-1: done"));

@@ -126,5 +126,10 @@ pub(super) fn owners_read_a_stack_and_the_controller_does_not(fleet: &Quickstart
     assert!(shown.contains("2\n") && shown.contains("it's\n"), "{shown}");
     luciactl(fleet, "carol", 66, "stack restart scans-app web-1 --yes");
     assert!(luciactl(fleet, "carol", 0, "stack outdated scans-app").contains("local"));
+    luciactl(fleet, "carol", 0, "stack update scans-app --every 1m --name images --yes");
+    eventually(&fleet.site, "luciactl schedules | grep 'images.*1 done'");
+    luciactl(fleet, "bob", 0, "schedules run images --yes");
+    luciactl(fleet, "alice", 0, "schedules cancel images --yes");
+    sh(&fleet.site, "luciactl stack list | grep 'scans-app.*healthy'");
     luciactl(fleet, "alice", 0, "stack remove scans-app --node web-1 --delete-data --yes");
 }
