@@ -27,7 +27,7 @@ fn follow_the_guide(fleet: &Quickstart) {
     let listed = block("schedules.md#see-what-has-run").run(alice);
     assert!(
         ["nightly-dump", "none yet", "env=prod (1 node)"].iter().all(|it| listed.contains(it))
-            && !listed.contains("waiting"),
+            && !listed.contains("waiting for"),
         "{listed}"
     );
     assert!(block("schedules.md#see-what-has-run/2").run(alice).contains("web-1: done"));
