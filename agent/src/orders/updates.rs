@@ -1,4 +1,4 @@
-//! `install-updates`: waits for apt, checks, downloads, and then lets nothing interrupt dpkg. The [steps](super::job::steps)
+//! `install-updates`: waits for apt, checks, downloads, and then lets nothing interrupt dpkg. The [steps]
 //! of a run surround that.
 
 use std::collections::BTreeSet;

@@ -74,10 +74,11 @@ fn long_run_displaces_the_next_and_can_be_stopped(fleet: &Quickstart) {
 }
 
 fn retry_of_a_failed_run_ends_its_alert(fleet: &Quickstart) {
+    eventually(&fleet.site, "luciactl schedules show fragile | grep ': 1 failed'");
     eventually(&fleet.site, "luciactl alerts | grep 'schedule fragile'");
     eventually(&fleet.site, "test $(luciactl why web-1 | tee /dev/stderr | grep -c 'luciactl orders result') = 1");
-    sh(&fleet.servers["web-1"], "touch /run/mended");
     let failed = sh(&fleet.site, "luciactl schedules show fragile | grep -m 1 ': 1 failed'");
+    sh(&fleet.servers["web-1"], "touch /run/mended");
     assert!(owner(fleet).run(&format!("luciactl orders retry {}", last_code(&failed))).contains("web-1: done"));
     eventually(&fleet.site, "! luciactl alerts | grep 'schedule fragile'");
 }
