@@ -117,7 +117,7 @@ fn old_agent_is_named_and_gets_no_unreadable_order() {
     assert!(nodes == [world.node.node_id.clone()] && output_text(&run).contains("| drain"));
 
     let server = serve(&world, &site, steps(&world, [agents()]));
-    assert_exit(&site.run(&words("updates install n8 --yes")), 75, "--latest");
+    assert_exit(&site.run(&words("updates install n8 --yes")), 2, "--latest");
     server.finish();
 
     let server = serve(&world, &site, steps(&world, [agents(), accept_draft(), accept_signature()]));
