@@ -18,6 +18,9 @@ use crate::refusal::Refusal;
 
 const FIELDS: [&str; 6] = ["name", "below", "node", "label", "since", "before"];
 
+/// As in the description of the API.
+const NODE_CHARS_MAX: usize = 100;
+
 /// A checked query. The default matches everything.
 #[derive(Debug, Default)]
 pub struct PackageFilter {
@@ -59,6 +62,9 @@ impl PackageFilter {
         let names = names.map(|name| parse_field("name", &name.to_lowercase())).collect::<Result<Vec<_>, _>>()?;
         if names.len() > GLOBS_MAX {
             return Err(Refusal::invalid_input(format!("Search for at most {GLOBS_MAX} names at once.")));
+        }
+        if fields.get("node").is_some_and(|node| node.chars().count() > NODE_CHARS_MAX) {
+            return Err(Refusal::invalid_input(format!("A node's name has at most {NODE_CHARS_MAX} characters.")));
         }
         let day_or_time =
             |text: &String| parse_field("since", &format!("{text}T00:00:00Z")).or_else(|_| parse_field("since", text));
