@@ -19,7 +19,7 @@ use crate::refusal::Refusal;
 const FIELDS: [&str; 6] = ["name", "below", "node", "label", "since", "before"];
 
 /// As in the description of the API.
-const NODE_CHARS_MAX: usize = 100;
+const FIELD_CHARS_MAX: usize = 100;
 
 /// A checked query. The default matches everything.
 #[derive(Debug, Default)]
@@ -63,8 +63,8 @@ impl PackageFilter {
         if names.len() > GLOBS_MAX {
             return Err(Refusal::invalid_input(format!("Search for at most {GLOBS_MAX} names at once.")));
         }
-        if fields.get("node").is_some_and(|node| node.chars().count() > NODE_CHARS_MAX) {
-            return Err(Refusal::invalid_input(format!("A node's name has at most {NODE_CHARS_MAX} characters.")));
+        if let Some((name, _)) = fields.iter().find(|(_, value)| value.chars().count() > FIELD_CHARS_MAX) {
+            return Err(Refusal::invalid_input(format!("Invalid {name}: at most {FIELD_CHARS_MAX} characters.")));
         }
         let day_or_time =
             |text: &String| parse_field("since", &format!("{text}T00:00:00Z")).or_else(|_| parse_field("since", text));
