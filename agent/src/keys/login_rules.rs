@@ -35,11 +35,29 @@ pub struct LoginRules {
     answers: BTreeMap<AccountName, (Option<String>, Instant)>,
     /// The accounts whose last query failed.
     failed: BTreeSet<AccountName>,
+    /// What [`Self::blocked_accounts`] last returned.
+    blocked: BTreeMap<AccountName, String>,
 }
 
 impl LoginRules {
     /// Returns the accounts that sshd refuses, each with the reason and the fix.
+    ///
+    /// `sshd -T` reads the files, which are ahead of the running sshd until it is reloaded. So no account stops being
+    /// blocked while `is_being_changed`.
     pub async fn blocked_accounts<'a>(
+        &mut self,
+        root: &Root,
+        runner: &impl Runner,
+        accounts: impl Iterator<Item = &'a AccountName>,
+        is_being_changed: impl Fn() -> bool,
+    ) -> BTreeMap<AccountName, String> {
+        let found = self.blocked_by_files(root, runner, accounts).await;
+        self.blocked.retain(|_, _| is_being_changed());
+        self.blocked.extend(found);
+        self.blocked.clone()
+    }
+
+    async fn blocked_by_files<'a>(
         &mut self,
         root: &Root,
         runner: &impl Runner,
@@ -215,7 +233,7 @@ mod tests {
         ] {
             scratch.put(SSHD_CONFIG.trim_start_matches('/'), config);
             tokio::time::advance(Duration::from_secs(seconds)).await;
-            let found = rules.blocked_accounts(&scratch.root(), &runner, accounts.iter()).await;
+            let found = rules.blocked_accounts(&scratch.root(), &runner, accounts.iter(), || false).await;
             assert_eq!((runner.take_calls().len(), found.len()), (calls, blocked), "{config}");
         }
     }
@@ -226,8 +244,14 @@ mod tests {
         let runner = FakeRunner::new(|_| ScriptedResult::Exit(0, "authorizedkeysfile none\n"));
         scratch.put("etc/ssh/sshd_config", "AuthorizedKeysFile none\n");
         let account: AccountName = "a".parse().unwrap();
-        let found = rules.blocked_accounts(&scratch.root(), &runner, [&account].into_iter()).await;
+        let found = rules.blocked_accounts(&scratch.root(), &runner, [&account].into_iter(), || false).await;
         assert!(found.get(&account).is_some_and(|why| why.contains("AuthorizedKeysFile")), "{found:?}");
+
+        scratch.put("etc/ssh/sshd_config", crate::directory::sshd::DROP_IN);
+        for awaits_reload in [true, false] {
+            let found = rules.blocked_accounts(&scratch.root(), &runner, [&account].into_iter(), || awaits_reload).await;
+            assert_eq!(found.contains_key(&account), awaits_reload);
+        }
     }
 
     #[tokio::test(start_paused = true)]
@@ -241,7 +265,7 @@ mod tests {
         for (seconds, calls) in [(0, 2), (1, 1), (30, 0), (90, 1)] {
             tokio::time::advance(Duration::from_secs(seconds)).await;
             let accounts = ["a", "b"].map(|name| name.parse().unwrap());
-            let found = rules.blocked_accounts(&scratch.root(), &runner, accounts.iter()).await;
+            let found = rules.blocked_accounts(&scratch.root(), &runner, accounts.iter(), || false).await;
             assert_eq!((runner.take_calls().len(), found.len()), (calls, 1));
         }
     }

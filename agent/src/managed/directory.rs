@@ -178,7 +178,10 @@ impl<'a, R: Runner, D: Directory> DirectoryLoop<'a, R, D> {
     pub async fn run_until_fatal_error(mut self) -> String {
         loop {
             self.shared.set_watchdog_deadline("directory", CHANGE_TIME_MAX);
-            match self.tick().await {
+            self.shared.changing_logins.send_replace(true);
+            let ticked = self.tick().await;
+            self.shared.changing_logins.send_replace(false);
+            match ticked {
                 Ok(pause) => {
                     self.shared.set_watchdog_deadline("directory", pause);
                     if timeout(pause, self.settings.changed()).await.is_ok() {

@@ -112,7 +112,9 @@ impl<'a, R: Runner> KeysLoop<'a, R> {
             Ok((synced, installed)) => {
                 let has_file = |account: &&AccountName| installed.lines.iter().any(|(of, _)| of == account.as_str());
                 let accounts = ordered.accounts.keys().filter(has_file);
-                let blocked = self.login_rules.blocked_accounts(self.root, self.runner, accounts).await;
+                let is_being_changed = || *self.shared.changing_logins.borrow();
+                let blocked =
+                    self.login_rules.blocked_accounts(self.root, self.runner, accounts, is_being_changed).await;
                 let report = status::build_report(&ordered, &installed, &synced.dropped, &blocked, now);
                 self.update_agent_status(&ordered, synced, &blocked);
                 report

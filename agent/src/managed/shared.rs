@@ -109,6 +109,8 @@ pub struct DaemonState {
     pub directory_settings: watch::Sender<DirectorySettings>,
     /// The node's directory status.
     pub directory_gate: watch::Sender<DirectoryGate>,
+    /// Whether the directory loop may have written settings that sshd has not loaded yet.
+    pub changing_logins: watch::Sender<bool>,
     /// Signals each reply to a heartbeat, so that new orders apply and a newly created account gets its keys.
     pub replies: watch::Sender<()>,
     /// The name in `/etc/hostname`, once the controller has approved it and until a certificate is issued for it.
@@ -164,6 +166,7 @@ impl DaemonState {
             nvidia_usage: watch::Sender::default(),
             directory_settings: watch::Sender::new(DirectorySettings::Unknown),
             directory_gate: watch::Sender::new(DirectoryGate::default()),
+            changing_logins: watch::Sender::new(false),
             replies: watch::Sender::new(()),
             approved_name: watch::Sender::new(None),
             states: watch::Sender::default(),
