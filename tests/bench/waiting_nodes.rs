@@ -10,7 +10,7 @@ use lucia_daemon::clock::SystemClock;
 use lucia_proto::base::challenge::Nonce;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::{CALL_GAP, FOLLOW_UP_GAP, HEARTBEAT_INTERVAL, REQUESTS_LONG_POLL};
-use lucia_proto::base::time::{Clock as _, UnixTime};
+use lucia_proto::base::time::Clock as _;
 use lucia_proto::node::heartbeat::HeartbeatReply;
 use lucia_proto::node::results::{JobEnd, JobResult, JobSummary};
 use lucia_proto::orders::exchange::{NodeOutcome, OrdersReply, OrdersReport};
@@ -202,7 +202,7 @@ async fn report_and_take_order(
     let delivered = send_heartbeat(node, accepted.map(|(order, _)| order), None).await?.order;
     events.send(NodeEvent::Beat { node: number, at: Instant::now(), took: begun.elapsed() })?;
     if let Some((order, true)) = accepted {
-        let summary = JobSummary { exit_code: Some(0), ..JobSummary::new(JobEnd::Done, UnixTime::EPOCH) };
+        let summary = JobSummary { exit_code: Some(0), ..JobSummary::new(JobEnd::Done, SystemClock.now()) };
         node.result(JobResult { order, summary, output: Default::default(), updates: None, log: None }).await?;
         events.send(NodeEvent::Acknowledged)?;
     }
