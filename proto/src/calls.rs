@@ -65,8 +65,8 @@ pub enum QueryParam {
     Nonce,
     /// `known`: the SHA-256 of content that the caller has, and that the answer leaves out.
     Known,
-    /// A text, given as its name and its meaning.
-    Text(&'static str, &'static str),
+    /// A text, given as its name, its most characters and its meaning.
+    Text(&'static str, usize, &'static str),
 }
 
 impl QueryParam {
@@ -79,7 +79,7 @@ impl QueryParam {
             Self::Wait(_) => "wait",
             Self::Nonce => "nonce",
             Self::Known => "known",
-            Self::Text(name, _) => name,
+            Self::Text(name, ..) => name,
         }
     }
 }
@@ -92,7 +92,7 @@ impl fmt::Display for QueryParam {
             Self::AfterName => f.write_str(" (a hostname)"),
             Self::AfterCode => f.write_str(" (a code)"),
             Self::Nonce | Self::Known => f.write_str(" (64 hex digits)"),
-            Self::Text(..) => Ok(()),
+            Self::Text(_, most, _) => write!(f, " (up to {most} characters)"),
             Self::Limit(most, _) => write!(f, " (1 to {most})"),
             Self::Wait(most) => write!(f, " (0 to {most} seconds)"),
         }

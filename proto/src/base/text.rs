@@ -136,6 +136,16 @@ pub fn pluralize(count: u64, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
+/// Names the first few, and counts the rest of `total`: `a, b and 7 more`.
+#[must_use]
+pub fn name_first(names: impl IntoIterator<Item = impl ToString>, most: usize, total: usize) -> String {
+    let first = Vec::from_iter(names.into_iter().take(most).map(|name| name.to_string()));
+    match total.saturating_sub(first.len()) {
+        0 => first.join(", "),
+        more => format!("{} and {more} more", first.join(", ")),
+    }
+}
+
 /// Formats a duration in its two largest units, or in seconds if under a minute: `59 s`, `3 h`, `1 h 1 min`, `1 d 1 h`.
 #[must_use]
 pub fn format_duration(span: std::time::Duration) -> String {

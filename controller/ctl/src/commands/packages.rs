@@ -40,7 +40,7 @@ pub(crate) struct PackagesArgs {
     /// Packages or source packages, separated by commas. * stands for any characters.
     #[arg(value_name = "PACKAGES", value_delimiter = ',', num_args = 1, action = clap::ArgAction::Set)]
     names: Vec<Glob>,
-    /// Show only versions lower than this, in Debian's order.
+    /// Show only versions lower than this, in Debian's order. An epoch counts only if you write one.
     #[arg(long, value_name = "VERSION", requires = "names")]
     below: Option<VersionBound>,
     #[command(flatten)]

@@ -69,7 +69,11 @@ impl<'a> QueryParams<'a> {
                 self.limit = usize::try_from(parse_number_in_range(value, 1, u64::try_from(most).ok()?)?).ok()?
             }
             QueryParam::Nonce => self.nonce = Some(Nonce::from_bytes(value.parse::<Digest>().ok()?.as_bytes())),
-            QueryParam::Text(name, _) => self.texts.push(format!("{name}={value}")),
+            QueryParam::Text(name, most, _) => {
+                let pair = format!("{name}={value}");
+                form_urlencoded::parse(pair.as_bytes()).find(|(_, text)| text.chars().count() <= most)?;
+                self.texts.push(pair);
+            }
             QueryParam::Known => self.known = Some(value.parse().ok()?),
             QueryParam::Wait(most) => self.wait = Duration::from_secs(parse_number_in_range(value, 0, most)?),
         }
@@ -103,6 +107,13 @@ mod tests {
     use lucia_proto::base::names::Hostname;
 
     use super::*;
+
+    #[test]
+    fn search_takes_its_longest_names_and_no_longer_text() {
+        let is_taken = |query: String| QueryParams::parse(PeopleCall::Packages.row().query, &query).is_ok();
+        assert!(is_taken(format!("name={}", vec!["%2B".repeat(128); 32].join("%2C"))));
+        assert_eq!([200, 201].map(|length| is_taken(format!("below={}", "1".repeat(length)))), [true, false]);
+    }
 
     #[test]
     fn nodes_query_accepts_after_and_limit() {

@@ -75,8 +75,8 @@ pub(super) fn query_parameters(call: PeopleCall) -> Vec<Value> {
             "name": "known", "in": "query", "required": false, "description": "The SHA-256 of a register's content that the answer may leave out.",
             "schema": {"$ref": "#/components/schemas/Digest"},
         }),
-        QueryParam::Text(name, meaning) => json!({
-            "name": name, "in": "query", "required": false, "description": meaning, "schema": {"type": "string", "maxLength": 100},
+        QueryParam::Text(name, most, meaning) => json!({
+            "name": name, "in": "query", "required": false, "description": meaning, "schema": {"type": "string", "maxLength": most},
         }),
         QueryParam::Limit(most, without) => {
             number("limit", "The maximum number of entries.", 1, count(most), count(without))

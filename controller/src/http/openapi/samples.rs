@@ -457,7 +457,6 @@ fn packages() -> [Sample; 2] {
     let package = json!({"name": "libssl3", "architecture": "amd64", "version": "3.5-1+b1", "source": "openssl", "sourceVersion": "3.5-1"});
     let node = json!({
         "nodeId": ID, "hostname": "web-1", "result": "found", "asOf": AT, "gap": "waiting", "packages": [package],
-        "versionWithEpoch": "1:3",
     });
     let order =
         json!({"code": CODE, "kind": "install-updates", "owner": "alice", "schedule": "weekly", "isConfirmed": true});

@@ -17,7 +17,7 @@ fn search(frame: &PageContext) -> String {
     );
     let view = json!({"serverTime": time(NOW), "nodes": [
         {"nodeId": id, "hostname": "web-1", "result": "found", "asOf": time(NOW - 600), "gap": "refused", "packages": [package]},
-        {"nodeId": id, "hostname": "web-2", "result": "not-below", "asOf": time(NOW - 864_000), "packages": [], "versionWithEpoch": "1:3.0"},
+        {"nodeId": id, "hostname": "web-2", "result": "not-below", "asOf": time(NOW - 864_000), "packages": []},
         {"nodeId": id, "hostname": "web-3", "result": "unknown", "gap": "old-agent", "packages": []},
     ]});
     render(&PackagesPage { frame: frame.clone(), typed: typed(HOSTILE), found: Some(Ok(from_json(&view.to_string()))) })

@@ -18,9 +18,6 @@ use crate::refusal::Refusal;
 
 const FIELDS: [&str; 6] = ["name", "below", "node", "label", "since", "before"];
 
-/// As in the description of the API.
-const FIELD_CHARS_MAX: usize = 100;
-
 /// A checked query. The default matches everything.
 #[derive(Debug, Default)]
 pub struct PackageFilter {
@@ -32,15 +29,6 @@ pub struct PackageFilter {
     labels: Option<Labels>,
     pub(super) since: Option<UnixTime>,
     pub(super) before: Option<u64>,
-}
-
-/// Where a package stands in a search.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum PackageMatch {
-    Found,
-    NotBelow,
-    /// Only its epoch puts it above a version that has none.
-    AboveByEpoch,
 }
 
 fn parse_field<T: FromStr<Err: Display>>(name: &str, text: &str) -> Result<T, Refusal> {
@@ -63,9 +51,6 @@ impl PackageFilter {
         if names.len() > GLOBS_MAX {
             return Err(Refusal::invalid_input(format!("Search for at most {GLOBS_MAX} names at once.")));
         }
-        if let Some((name, _)) = fields.iter().find(|(_, value)| value.chars().count() > FIELD_CHARS_MAX) {
-            return Err(Refusal::invalid_input(format!("Invalid {name}: at most {FIELD_CHARS_MAX} characters.")));
-        }
         let day_or_time =
             |text: &String| parse_field("since", &format!("{text}T00:00:00Z")).or_else(|_| parse_field("since", text));
         Ok(Self {
@@ -80,10 +65,7 @@ impl PackageFilter {
 
     pub(super) fn matches_node(&self, id: &NodeId, hostname: &Hostname, labels: &FleetLabels) -> bool {
         self.node.as_ref().is_none_or(|node| node == id.as_str() || node == hostname.as_str())
-            && self.labels.as_ref().is_none_or(|wanted| {
-                let own = labels.for_node(id);
-                wanted.iter().all(|(key, value)| own.get(key) == Some(value))
-            })
+            && self.labels.as_ref().is_none_or(|wanted| labels.for_node(id).includes(wanted))
     }
 
     /// A pattern with a colon, such as `libc6:i386`, names the architecture too.
@@ -109,20 +91,18 @@ impl PackageFilter {
             .then(|| package.source_version.as_ref().unwrap_or(&package.version))
     }
 
-    pub(super) fn classify(&self, package: &InstalledPackage) -> Option<PackageMatch> {
-        let version = self.relevant_version(package)?.as_str();
-        let Some(bound) = self.below.as_ref().map(VersionBound::as_str) else { return Some(PackageMatch::Found) };
-        Some(match version.split_once(':') {
-            _ if compare(version, bound).is_lt() => PackageMatch::Found,
-            Some((_, rest)) if !bound.contains(':') && compare(rest, bound).is_lt() => PackageMatch::AboveByEpoch,
-            _ => PackageMatch::NotBelow,
+    /// Advisories often leave the epoch out. Counting it then would hide every version that has one.
+    pub(super) fn matches_package(&self, package: &InstalledPackage) -> bool {
+        let Some(version) = self.relevant_version(package).map(PackageWord::as_str) else { return false };
+        self.below.as_ref().map(VersionBound::as_str).is_none_or(|bound| {
+            let plain = version.split_once(':').filter(|_| !bound.contains(':'));
+            compare(plain.map_or(version, |(_, rest)| rest), bound).is_lt()
         })
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::PackageMatch::{AboveByEpoch, Found, NotBelow};
     use super::*;
 
     fn parse(query: &str) -> Result<PackageFilter, Refusal> {
@@ -133,22 +113,23 @@ mod tests {
     fn name_source_and_version_decide_a_match() {
         let (libssl, bsdutils) = ("libssl3t64 i386 3.5.8-1 openssl", "bsdutils amd64 1:2.41-5 util-linux 2.41-5");
         for (query, line, expected) in [
-            ("name=&below=", libssl, Some(Found)),
-            ("name=OpenSSL&below=3.5.9", libssl, Some(Found)),
-            ("name=openssl&below=3.5.8", libssl, Some(NotBelow)),
-            ("name=openssl&below=3.5.8-1", libssl, Some(NotBelow)),
-            ("name=openssl&below=3.5.8-1%2Bdeb13u1", libssl, Some(Found)),
-            ("name=zsh,+libssl*", libssl, Some(Found)),
-            ("name=libssl", libssl, None),
-            ("name=libssl*:i386", libssl, Some(Found)),
-            ("name=libssl*:amd64", libssl, None),
-            ("name=*386", libssl, None),
-            ("name=util-linux&below=2.42", bsdutils, Some(Found)),
-            ("name=bsdutils&below=2.42", bsdutils, Some(AboveByEpoch)),
-            ("name=bsdutils&below=2.40", bsdutils, Some(NotBelow)),
-            ("name=bsdutils&below=1:2.42", bsdutils, Some(Found)),
+            ("name=&below=", libssl, true),
+            ("name=OpenSSL&below=3.5.9", libssl, true),
+            ("name=openssl&below=3.5.8", libssl, false),
+            ("name=openssl&below=3.5.8-1", libssl, false),
+            ("name=openssl&below=3.5.8-1%2Bdeb13u1", libssl, true),
+            ("name=zsh,+libssl*", libssl, true),
+            ("name=libssl", libssl, false),
+            ("name=libssl*:i386", libssl, true),
+            ("name=libssl*:amd64", libssl, false),
+            ("name=*386", libssl, false),
+            ("name=util-linux&below=2.42", bsdutils, true),
+            ("name=bsdutils&below=2.42", bsdutils, true),
+            ("name=bsdutils&below=2.40", bsdutils, false),
+            ("name=bsdutils&below=0:2.42", bsdutils, false),
+            ("name=bsdutils&below=1:2.42", bsdutils, true),
         ] {
-            assert_eq!(parse(query).unwrap().classify(&line.parse().unwrap()), expected, "{query}");
+            assert_eq!(parse(query).unwrap().matches_package(&line.parse().unwrap()), expected, "{query}");
         }
         assert_eq!(parse("since=1970-01-02").unwrap().since, parse("since=1970-01-02T00:00:00Z").unwrap().since);
         for bad in ["below=v3", "below=3+4", "name=a,,b", "name=%3Cb%3E", "label=a", "since=soon", "before=-1", "q=1"] {

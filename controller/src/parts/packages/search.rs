@@ -6,7 +6,7 @@ use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::UnixTime;
 
 use super::Packages;
-use super::filter::{PackageFilter, PackageMatch};
+use super::filter::PackageFilter;
 use crate::lock::lock;
 use crate::parts::fleet::PackageReport;
 use crate::store::packages::lists::ListVersion;
@@ -20,8 +20,7 @@ impl Packages {
         let rows = lock(&self.rows);
         let (store, refused) = (&rows.lists, lock(&self.uploads).refused_lists());
         let named = store.select(|package| filter.relevant_version(package).is_some());
-        let [found, above_by_epoch] = [PackageMatch::Found, PackageMatch::AboveByEpoch]
-            .map(|wanted| store.narrow(&named, |package| filter.classify(package) == Some(wanted)));
+        let found = store.narrow(&named, |package| filter.matches_package(package));
         let (mut view, mut count) = (PackagesView { server_time: self.clock.now(), nodes: Vec::new(), next: None }, 0);
         for report in reports {
             if count >= PACKAGES_PER_RESPONSE {
@@ -39,10 +38,8 @@ impl Packages {
                 Some(list) if store.selected(list, &named).next().is_some() => SearchResult::NotBelow,
                 Some(_) => SearchResult::NotInstalled,
             };
-            let with_epoch = list.and_then(|list| store.selected(list, &above_by_epoch).next());
-            let version_with_epoch = with_epoch.and_then(|package| filter.relevant_version(package)).cloned();
             let PackageReport { node_id, hostname, .. } = report;
-            view.nodes.push(NodePackages { node_id, hostname, result, as_of, gap, packages, version_with_epoch });
+            view.nodes.push(NodePackages { node_id, hostname, result, as_of, gap, packages });
         }
         view
     }

@@ -152,10 +152,10 @@ const WORKER_TIME_WAIT_SECONDS: u64 = states::WORKER_TIME_WAIT_MAX.as_secs();
 const PROGRESS_WAIT_SECONDS: u64 = jobs::PROGRESS_WAIT_MAX.as_secs();
 
 const PACKAGE_NAMES: QueryParam =
-    QueryParam::Text("name", "Packages or source packages, separated by commas. * stands for any characters.");
-const NODE_NAME: QueryParam = QueryParam::Text("node", "A hostname or an id.");
+    QueryParam::Text("name", 4200, "Packages or source packages, separated by commas. * stands for any characters.");
+const NODE_NAME: QueryParam = QueryParam::Text("node", 253, "A hostname or an id.");
 const NODE_LABELS: QueryParam =
-    QueryParam::Text("label", "Labels that a node must all have, such as env=prod,role=db.");
+    QueryParam::Text("label", 4200, "Labels that a node must all have, such as env=prod,role=db.");
 
 /// A streaming response: Server-Sent Events.
 #[derive(Clone, Copy, Debug)]
@@ -274,9 +274,9 @@ calls! {
     /// Lists the package updates of every node, most urgent first.
     Updates: "GET" "/api/host/updates", Access::viewer_read(Some(Scope::Nodes)), 0, () => updates::UpdatesView;
     /// Searches the installed packages. It lists every chosen node, also one that lacks the package or has sent no list. Continue with `?after=HOSTNAME`.
-    Packages: "GET" "/api/host/packages" ? [PACKAGE_NAMES, QueryParam::Text("below", "Only versions lower than this, in Debian's order."), NODE_NAME, NODE_LABELS, QueryParam::AfterName], Access::viewer_read(Some(Scope::Nodes)), 0, () => packages::PackagesView, [Code::InvalidOnboardingRequest];
+    Packages: "GET" "/api/host/packages" ? [PACKAGE_NAMES, QueryParam::Text("below", 200, "Only versions lower than this, in Debian's order."), NODE_NAME, NODE_LABELS, QueryParam::AfterName], Access::viewer_read(Some(Scope::Nodes)), 0, () => packages::PackagesView, [Code::InvalidOnboardingRequest];
     /// Lists the changes of installed packages and who ordered them, newest first. Continue with `?before=N`.
-    PackageChanges: "GET" "/api/host/packages/changes" ? [PACKAGE_NAMES, NODE_NAME, NODE_LABELS, QueryParam::Text("since", "A day or a time."), QueryParam::Text("before", "The member of that name in the last response.")], Access::viewer_read(Some(Scope::Orders)), 0, () => packages::PackageChangesView, [Code::InvalidOnboardingRequest, Code::PersistenceFailed];
+    PackageChanges: "GET" "/api/host/packages/changes" ? [PACKAGE_NAMES, NODE_NAME, NODE_LABELS, QueryParam::Text("since", 100, "A day or a time."), QueryParam::Text("before", 100, "The member of that name in the last response.")], Access::viewer_read(Some(Scope::Orders)), 0, () => packages::PackageChangesView, [Code::InvalidOnboardingRequest, Code::PersistenceFailed];
     /// Returns a node's usage since the Unix time `after` (default: 24 h ago), averaged into at most `limit` points.
     History: "GET" "/api/host/nodes/{id}/history" ? [QueryParam::AfterNumber, QueryParam::Limit(history::POINTS_MAX, 288)], Access::viewer_read(Some(Scope::Nodes)), 0, () => history::HistoryView, [Code::InvalidOnboardingRequest, Code::UnknownNode, Code::PersistenceFailed];
     /// Returns each node's state, usage, updates and findings, and the site's findings, for Prometheus.
@@ -354,7 +354,7 @@ calls! {
     /// Returns the audit log, at most 500 lines per response. Continue with `?after=N`.
     Audit: "GET" "/api/host/audit" ? [QueryParam::AfterNumber, QueryParam::Limit(AUDIT_PER_ANSWER_MAX, 100)], Access::viewer_read(Some(Scope::Audit)), 0, () => audit::AuditView, [Code::InvalidOnboardingRequest, Code::PersistenceFailed];
     /// Searches the audit log for acts, newest first. An order is one act, with its result on each node.
-    Acts: "GET" "/api/host/audit/acts" ? [QueryParam::Text("q", "Words that must all occur, in any case."), QueryParam::Text("by", "A person or token, or operator, worker, controller or node."), QueryParam::Text("node", "A hostname, or at least 8 digits of an id."), QueryParam::Text("state", "A state of orders, such as failed."), QueryParam::Text("since", "A day or a time."), QueryParam::Text("until", "A day or a time."), QueryParam::Text("before", "The member of that name in the last response."), QueryParam::AfterNumber, QueryParam::Limit(AUDIT_PER_ANSWER_MAX, 100)], Access::viewer_read(Some(Scope::Audit)), 0, () => acts::ActsView, [Code::InvalidOnboardingRequest, Code::PersistenceFailed];
+    Acts: "GET" "/api/host/audit/acts" ? [QueryParam::Text("q", 100, "Words that must all occur, in any case."), QueryParam::Text("by", 100, "A person or token, or operator, worker, controller or node."), QueryParam::Text("node", 100, "A hostname, or at least 8 digits of an id."), QueryParam::Text("state", 100, "A state of orders, such as failed."), QueryParam::Text("since", 100, "A day or a time."), QueryParam::Text("until", 100, "A day or a time."), QueryParam::Text("before", 100, "The member of that name in the last response."), QueryParam::AfterNumber, QueryParam::Limit(AUDIT_PER_ANSWER_MAX, 100)], Access::viewer_read(Some(Scope::Audit)), 0, () => acts::ActsView, [Code::InvalidOnboardingRequest, Code::PersistenceFailed];
     /// Streams changes to nodes, and new events, as Server-Sent Events.
     Stream: "GET" "/api/host/stream", Access::viewer_read(None).with_read_only_rule(Never), 0, () => EventStream as Delivery::Events;
 }

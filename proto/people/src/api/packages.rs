@@ -2,7 +2,7 @@
 
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::Hostname;
-use lucia_proto::base::text::{format_duration, pluralize};
+use lucia_proto::base::text::{format_duration, name_first, pluralize};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::checked_text;
 use lucia_proto::node::packages::{InstalledPackage, PackageWord};
@@ -19,6 +19,7 @@ pub const CHANGES_PER_RESPONSE: usize = 1000;
 
 checked_text! {
     /// The version in a search. Any text has a place in Debian's order, so a typing error would match all or nothing.
+    /// Without an epoch, it is compared with what follows a package's epoch.
     VersionBound, BadVersionBound, "a version that starts with a digit, such as 3.5.9 or 1:9.2p1-2+deb12u3",
     |text| text.starts_with(|c: char| c.is_ascii_digit()) && text.parse::<PackageWord>().is_ok()
 }
@@ -55,8 +56,6 @@ pub struct NodePackages {
     pub gap: Option<ListGap>,
     /// The packages that match.
     pub packages: Vec<InstalledPackage>,
-    /// A version that is not below `below` only because of its epoch, where `below` has none.
-    pub version_with_epoch: Option<PackageWord>,
 }
 
 /// What a node's list says about a search.
@@ -119,9 +118,7 @@ const OLD_ANSWER: std::time::Duration = lucia_proto::base::limits::HEARTBEAT_FRE
 
 fn join_names(names: impl Iterator<Item = String>) -> Option<String> {
     let names = Vec::from_iter(names);
-    let (first, more) = names.split_at(names.len().min(NAMED_MAX));
-    let more = if more.is_empty() { String::new() } else { format!(" and {} more", more.len()) };
-    (!first.is_empty()).then(|| first.join(", ") + &more)
+    (!names.is_empty()).then(|| name_first(&names, NAMED_MAX, names.len()))
 }
 
 impl PackagesView {
@@ -158,15 +155,6 @@ impl PackagesView {
         let names =
             join_names(old.iter().map(|node| format!("{} ({})", node.hostname, node.describe_age(self.server_time))));
         sentences.extend(names.map(|names| format!("No match, by an old answer: {names}.")));
-        sentences.extend(self.nodes.iter().find_map(|node| {
-            let version = node.version_with_epoch.as_ref()?;
-            let (epoch, _) = version.as_str().split_once(':')?;
-            Some(format!(
-                "Warning: {} has {version}, which is not below your version only because of its epoch. Search again with \
-                 {epoch}: before the version.",
-                node.hostname
-            ))
-        }));
         sentences
     }
 }

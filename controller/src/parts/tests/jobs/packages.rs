@@ -101,8 +101,8 @@ fn search_answers_for_offline_nodes_and_names_the_unknown() {
     assert_eq!(answer.packages, ["libssl3t64 amd64 3.5.8-1 openssl".parse().unwrap()]);
     assert_eq!(story.answer_of(&story.node, "name=libssl*").packages.len(), 2);
     assert_eq!(story.answer_of(&story.node, "name=sudo").result, SearchResult::NotInstalled);
-    let answer = story.answer_of(&story.node, "name=zsh&below=6");
-    assert_eq!((answer.result, answer.version_with_epoch), (SearchResult::NotBelow, "1:5.9-4".parse().ok()));
+    let results = ["6", "5"].map(|bound| story.answer_of(&story.node, &format!("name=zsh&below={bound}")).result);
+    assert_eq!(results, [SearchResult::Found, SearchResult::NotBelow]);
     for (node, gap) in [(&silent, ListGap::Unreadable), (&old_agent, ListGap::OldAgent)] {
         let answer = story.answer_of(node, "name=sudo");
         assert_eq!((answer.result, answer.as_of, answer.gap), (SearchResult::Unknown, None, Some(gap)));
