@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use lucia_people::api::calls::PeopleCall;
 use lucia_people::api::host_api::{ApproveForm, MachineView, Minutes, OnboardingView, OpenWindow};
+use lucia_people::api::order_state::DraftState;
+use lucia_people::api::owner_api::DraftView;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::phase::MachinePhase;
@@ -128,6 +130,23 @@ async fn approve(
         let form =
             ApproveForm { hostname: expected.hostname.clone(), disk_id: None, confirmation: None, replaces: None };
         let _: OnboardingView = client.post(PeopleCall::Approve, &machine.fingerprint.node_id(), &form).await?;
+    } else if awaits_second_owner(client, me, &expected.order).await? {
+        return Ok(());
     }
     submit_admission(client, me, &expected.order, machine.fingerprint, None).await.map(drop)
+}
+
+/// Whether an earlier run has signed the same admission. A second one would be one more for that owner to read.
+async fn awaits_second_owner(client: &Client, me: &OwnerIdentity, order: &Draft) -> Result<bool, Failure> {
+    if !order.parse().is_ok_and(|read| sign::needs_two_owners(me, read.body())) {
+        return Ok(false);
+    }
+    for line in sign::fetch_orders(client).await?.drafts {
+        if (line.kind, line.state, line.signers.len()) == (OrderKind::Admit, DraftState::Drafted, 1)
+            && client.call::<DraftView>(PeopleCall::Draft, &line.code).await?.draft.body == order.body
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }

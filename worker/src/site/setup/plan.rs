@@ -26,7 +26,7 @@ use crate::ca::is_same_browser_ca;
 use crate::command::user::settings_dir;
 use crate::config::{Config, NameOrId, Settings, default_settings_text, parse_endpoint_names};
 use crate::files::has_files;
-use crate::site::services::{BACKUP_TIMER, CONNECTOR, CONTROLLER, DEFAULT_PORT, WORKER};
+use crate::site::services::{BACKUP_TIMER, CONNECTOR, CONTROLLER, DEFAULT_PORT, WORKER, systemctl};
 
 const CONTROLLER_TEMPLATE: &str = include_str!("../../../../controller/controller.toml");
 const COMPOSE_TEMPLATE: &str = include_str!("../../../../controller/compose.yaml");
@@ -160,9 +160,9 @@ pub(super) fn plan_setup(args: &SetupArgs, settings_path: &Path) -> Result<(Site
     steps.push(SetupStep::Start(WORKER));
     steps.extend(has_controller.then_some(SetupStep::Await));
     steps.extend(plan_first_backup(&host));
-    // A fleet in use may have its connector on another host, which this would replace.
+    // A fleet in use may have its connector on another host, which this would replace. The connector's setup enables it last.
     if has_controller
-        && !settings_path.with_file_name("connector.credentials").exists()
+        && systemctl(&["is-enabled", CONNECTOR]).is_err()
         && run_program(CONNECTOR, &[&"--version"]).is_ok()
         && !(host.has_fleet() && is_fleet_in_use(settings_path)?)
     {

@@ -107,6 +107,11 @@ fn log_in_from_another_computer(lab: &Lab, fleet: &LocalStart) {
     eventually(&fleet.site, "luciactl account owners | grep -i 'two.owners.*admit'");
     let add = "luciactl nodes add admin@web-3 --label role=web";
     let shown = assert_fails(&fleet.site, add, &[], &["second owner"]);
+    assert_fails(&fleet.site, add, &[], &["second owner"]);
+    assert_eq!(
+        sh(&fleet.site, "luciactl --json orders | jq '[.drafts[] | select(.state == \"drafted\")] | length'").trim(),
+        "1"
+    );
     let key = sh(&server, "lucia-node-agent key fingerprint");
     assert!(shown.contains(key.trim()), "{key}: {shown}");
     finish(alice(&laptop).start("luciactl --context bob sign"), &[("own screen: ", key.trim())]);
