@@ -3,7 +3,7 @@
 //!
 //! | module | holds |
 //! |---|---|
-//! | [`version`] | Debian's version order, and kernels |
+//! | [`version`] | the order of kernels |
 //! | [`installed`] | the installed packages, from dpkg's database |
 //! | [`output`] | what apt and dpkg print |
 //! | [`machine`] | locks, the age of the lists, disk space, reboots |

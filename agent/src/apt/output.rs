@@ -3,12 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use lucia_proto::base::bounded::Text;
+use lucia_proto::base::debian_version::compare;
 use lucia_proto::base::json;
 use lucia_proto::base::limits::ORDER_BODY_MAX;
 use lucia_proto::base::version_list::PackageVersions;
 use lucia_proto::node::updates::{PackageChange, UpdatesResult};
-
-use super::version::compare;
 
 /// The format in which [`parse_packages`] expects dpkg's database.
 pub const PACKAGE_FORMAT: &str = "--showformat=${Package} ${Architecture} ${Status} ${Version} ${Installed-Size}\\n";

@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_proto::base::bounded::Counted;
+use lucia_proto::base::debian_version::compare;
 use lucia_proto::base::version_list::{PackageVersions, VersionList};
 use lucia_proto::node::updates::{KeptBack, KeptBackReason, PackageText};
 use lucia_proto::orders::{InstallUpdates, UpdateScope};
@@ -22,7 +23,6 @@ use super::output::{
     self, AptSimulation, InstalledPackages, PACKAGE_FORMAT, PackageCandidate, to_plain_ascii, values_with_prefix,
 };
 use super::sources::OsRelease;
-use super::version::compare;
 use crate::host::command::isolated_command;
 use crate::host::root::Root;
 

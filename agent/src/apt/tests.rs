@@ -2,6 +2,7 @@ use std::cmp::Ordering::{Equal, Greater, Less};
 use std::fs::File;
 use std::time::{Duration, UNIX_EPOCH};
 
+use lucia_proto::base::debian_version::compare;
 use lucia_proto::base::json;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::updates::{KeptBack, KeptBackReason, UpdatesResult};
@@ -11,7 +12,7 @@ use tokio::time::Instant;
 
 use super::output::{AptSimulation, diff_packages, parse_packages, parse_security_fixes, redact_error, to_plain_ascii};
 use super::plan::AptSurvey;
-use super::version::{compare, newer_installed_kernel};
+use super::version::newer_installed_kernel;
 use super::{check, machine};
 use crate::host::scratch::Scratch;
 

@@ -1,6 +1,6 @@
 //! The order of kernels.
 
-pub use lucia_proto::base::debian_version::compare;
+use lucia_proto::base::debian_version::compare;
 
 /// Returns the newest installed kernel of the running flavor, if it is newer. A reboot would not switch flavors.
 pub fn newer_installed_kernel<'a>(running: &str, installed: impl Iterator<Item = &'a str>) -> Option<&'a str> {

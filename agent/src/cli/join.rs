@@ -273,7 +273,9 @@ fn wait_for_admission(
             eprintln!("SSH keys do not work yet: {}; {}", error_chain(&error), error.hint());
         }
     }
-    for (account, why) in block_on(LoginRules::default().blocked_accounts(root, &Systemd, plan.accounts.iter()))? {
+    for (account, why) in
+        block_on(LoginRules::default().blocked_accounts(root, &Systemd, plan.accounts.iter(), || false))?
+    {
         eprintln!("Logins of {account} with the fleet's keys are {why}.");
     }
     Ok(facts)

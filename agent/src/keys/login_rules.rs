@@ -249,7 +249,8 @@ mod tests {
 
         scratch.put("etc/ssh/sshd_config", crate::directory::sshd::DROP_IN);
         for awaits_reload in [true, false] {
-            let found = rules.blocked_accounts(&scratch.root(), &runner, [&account].into_iter(), || awaits_reload).await;
+            let found =
+                rules.blocked_accounts(&scratch.root(), &runner, [&account].into_iter(), || awaits_reload).await;
             assert_eq!(found.contains_key(&account), awaits_reload);
         }
     }

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use lucia_proto::base::debian_version::compare;
 use thiserror::Error;
 
 use super::problem::COMPOSE_MIN;
-use crate::apt::version::compare;
 
 /// Every package that [`choose_packages`] can choose.
 pub const PACKAGES: [&str; 7] =

@@ -174,8 +174,5 @@ pub(super) fn node_name_or_id(id: &NodeId, names: &NodeNames) -> String {
 
 /// `a, b and 7 more`.
 pub(super) fn abbreviated_list(names: &[String], max_shown: usize) -> String {
-    match names.split_at_checked(max_shown) {
-        Some((first, rest)) if !rest.is_empty() => format!("{} and {} more", first.join(", "), rest.len()),
-        Some(_) | None => names.join(", "),
-    }
+    lucia_proto::base::text::name_first(names, max_shown, names.len())
 }

@@ -42,7 +42,7 @@ impl fmt::Display for WaveSize {
 }
 
 impl WaveSize {
-    /// Returns how many of `total` nodes it is: at least one, and no more than an order can name.
+    /// Returns the number of nodes in such a wave, if the rollout has `total`. It lies between 1 and [`ORDER_NODES_MAX`].
     #[must_use]
     pub fn node_count(self, total: usize) -> usize {
         let nodes = match self {

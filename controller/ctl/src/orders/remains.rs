@@ -28,10 +28,7 @@ pub(crate) fn format_items(items: Option<&[String]>) -> String {
     match items {
         None => "unknown".to_owned(),
         Some([]) => "none".to_owned(),
-        Some(items) => match items.split_at_checked(ITEMS_MAX).filter(|(_, rest)| !rest.is_empty()) {
-            Some((first, rest)) => format!("{} and {} more", first.join(", "), rest.len()),
-            None => items.join(", "),
-        },
+        Some(items) => lucia_proto::base::text::name_first(items, ITEMS_MAX, items.len()),
     }
 }
 

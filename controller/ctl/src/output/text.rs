@@ -35,13 +35,9 @@ pub(crate) fn push_fingerprint(out: &mut String, name: &str, key: &Fingerprint) 
 
 /// Joins the first few names and a count of the rest, or `show_all` of them. `None` if the list is empty.
 pub(crate) fn abbreviated_list(names: impl IntoIterator<Item = impl ToString>, show_all: bool) -> Option<String> {
-    let mut names = names.into_iter();
-    let first: Vec<_> =
-        names.by_ref().take(if show_all { usize::MAX } else { 4 }).map(|name| name.to_string()).collect();
-    (!first.is_empty()).then(|| match names.count() {
-        0 => first.join(", "),
-        more => format!("{} and {more} more", first.join(", ")),
-    })
+    let (names, most) = (Vec::from_iter(names), if show_all { usize::MAX } else { 4 });
+    let total = names.len();
+    (total > 0).then(|| lucia_proto::base::text::name_first(names, most, total))
 }
 
 /// Formats each heading beside the first of its lines.

@@ -386,9 +386,6 @@ impl Orders {
         };
         let mut named: Vec<String> = nodes.iter().take(NODES_NAMED).map(name).collect();
         named.sort_by_cached_key(|name| natural_sort_key(name));
-        match total.saturating_sub(named.len()) {
-            0 => named.join(", "),
-            more => format!("{} and {more} more", named.join(", ")),
-        }
+        lucia_proto::base::text::name_first(named, NODES_NAMED, total)
     }
 }

@@ -167,7 +167,7 @@ impl Act {
         self.nodes.iter().for_each(|node| names.entry(node.stage).or_default().push(node.display_name()));
         let has_several_stages = names.len() > 1;
         let group = |(stage, names): (Option<NodeStage>, Vec<String>)| {
-            NodeStage::describe_group(stage.filter(|_| has_several_stages), names)
+            NodeStage::describe_group(stage.filter(|_| has_several_stages), &names)
         };
         names.into_iter().map(group).collect::<Vec<_>>().join("; ")
     }

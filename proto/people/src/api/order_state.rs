@@ -131,11 +131,9 @@ impl NodeStage {
     }
 
     /// Names the first few nodes that share a stage, and counts the others: `failed: web-1, web-2`.
-    pub(crate) fn describe_group(stage: Option<Self>, mut names: Vec<String>) -> String {
-        let more = names.drain(NAMED_NODES_MAX.min(names.len())..).count();
-        let more = if more == 0 { String::new() } else { format!(" and {more} more") };
+    pub(crate) fn describe_group(stage: Option<Self>, names: &[String]) -> String {
         let stage = stage.map(|stage| format!("{}: ", stage.label())).unwrap_or_default();
-        format!("{stage}{}{more}", names.join(", "))
+        stage + &lucia_proto::base::text::name_first(names, NAMED_NODES_MAX, names.len())
     }
 
     /// Returns the state of an order with these stages: open until it has ended everywhere, and then the worst.

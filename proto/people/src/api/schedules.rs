@@ -7,7 +7,7 @@ use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::labels::Labels;
 use lucia_proto::base::limits::DRAFTS_MAX;
 use lucia_proto::base::names::Hostname;
-use lucia_proto::base::text::{escape, format_duration, pluralize};
+use lucia_proto::base::text::{escape, format_duration, name_first, pluralize};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::heartbeat::Message;
 use lucia_proto::orders::OrderKind;
@@ -18,7 +18,6 @@ use lucia_proto::pki::key::VerificationCode;
 use serde::{Deserialize, Serialize};
 
 use crate::api::order_state::{NAMED_NODES_MAX, NodeStage};
-use crate::text::update_text::describe_unlisted_count;
 
 /// A schedule that ends within this time is a finding.
 pub const END_WARNING: Duration = Duration::from_secs(30 * 86_400);
@@ -217,11 +216,6 @@ pub struct ScheduleProblem {
     pub text: String,
 }
 
-fn name_some<'a>(names: impl Iterator<Item = &'a Hostname>, count: u32) -> String {
-    let names = Vec::from_iter(names.take(NAMED_NODES_MAX).map(Hostname::as_str));
-    names.join(", ") + &describe_unlisted_count(count, names.len()).map(|more| format!(" {more}")).unwrap_or_default()
-}
-
 impl ScheduleLine {
     /// Describes its job: `exec sh script 1a2b3c4d as root`. Safe to display.
     #[must_use]
@@ -238,7 +232,7 @@ impl ScheduleLine {
             Some(labels) if labels.is_empty() => format!("all ({count})"),
             Some(labels) => format!("{labels} ({count})"),
             None if self.nodes.count == 0 => "none".to_owned(),
-            None => name_some(self.nodes.first.iter(), self.nodes.count),
+            None => name_first(self.nodes.first.iter(), NAMED_NODES_MAX, self.nodes.count as usize),
         }
     }
 
@@ -247,7 +241,8 @@ impl ScheduleLine {
     pub fn problems(&self, now: UnixTime) -> Vec<ScheduleProblem> {
         let name = &self.name;
         let failed = self.failures.first.first().map(|worst| {
-            let nodes = name_some(self.failures.first.iter().map(|run| &run.hostname), self.failures.count);
+            let names = self.failures.first.iter().map(|run| &run.hostname);
+            let nodes = name_first(names, NAMED_NODES_MAX, self.failures.count as usize);
             let others = if self.failures.count > 1 {
                 format!("it did not succeed on {nodes}. For one, ")
             } else {

@@ -201,7 +201,7 @@ impl DraftLine {
         let mut nodes: Vec<_> = self.stages.iter().map(|one| (one.stage, node_name(&one.node_id))).collect();
         nodes.sort_by_cached_key(|(_, name)| natural_sort_key(name));
         nodes.into_iter().for_each(|(stage, name)| names.entry(stage).or_default().push(name));
-        let describe = |(stage, names)| NodeStage::describe_group(Some(stage), names);
+        let describe = |(stage, names): (_, Vec<_>)| NodeStage::describe_group(Some(stage), &names);
         (!names.is_empty()).then(|| names.into_iter().map(describe).collect::<Vec<_>>().join("; "))
     }
 
