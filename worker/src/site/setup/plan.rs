@@ -160,9 +160,11 @@ pub(super) fn plan_setup(args: &SetupArgs, settings_path: &Path) -> Result<(Site
     steps.push(SetupStep::Start(WORKER));
     steps.extend(has_controller.then_some(SetupStep::Await));
     steps.extend(plan_first_backup(&host));
-    // A fleet in use may have its connector on another host, which this would replace. The connector's setup enables it last.
+    // The connector's setup enables it last. self-install enables it too, but leaves it without credentials.
+    let is_connector_enabled = || systemctl(&["is-enabled", CONNECTOR]).is_ok();
+    // A fleet in use may have its connector on another host, which this would replace.
     if has_controller
-        && systemctl(&["is-enabled", CONNECTOR]).is_err()
+        && !(settings_path.with_file_name("connector.credentials").exists() && is_connector_enabled())
         && run_program(CONNECTOR, &[&"--version"]).is_ok()
         && !(host.has_fleet() && is_fleet_in_use(settings_path)?)
     {
