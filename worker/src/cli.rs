@@ -13,6 +13,7 @@ mod orchestrator;
 mod owner;
 mod provisioning;
 mod roster;
+mod rules;
 mod service;
 
 use std::ffi::OsString;
@@ -193,7 +194,7 @@ fn dispatch(command: Command, settings_path: &Path) -> VerbResult {
         Command::Provisioning(verb) => provisioning::run(verb, settings_path),
         Command::Node(verb) => node::run(verb, &load_and_drop_root(settings_path)?),
         Command::Membership(verb) => membership::run(verb, &load_and_drop_root(settings_path)?),
-        Command::Owner(verb) => owner::run(verb, &load_and_drop_root(settings_path)?),
+        Command::Owner(verb) => owner::run(verb, settings_path),
         Command::Roster(verb) => roster::run(verb, &load_and_drop_root(settings_path)?),
         Command::JoinToken(verb) => join_token::run(verb, &load_and_drop_root(settings_path)?),
         Command::Controller(verb) => controller::run(verb, &load_and_drop_root(settings_path)?),

@@ -3,12 +3,15 @@
 pub mod applications;
 pub mod queue;
 pub mod roster;
+pub mod rules;
 
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::time::UnixTime;
+use lucia_proto::owners::owner::OwnerName;
 use lucia_proto::owners::owner::{Owner, OwnerKey};
 use lucia_proto::owners::policy::OrderPolicy;
 use lucia_proto::owners::roster::{Roster, RosterMark, VerifiedRoster};
+use lucia_proto::owners::rules::AccessRule;
 use lucia_proto::pki::key::Fingerprint;
 use thiserror::Error;
 
@@ -86,7 +89,7 @@ impl<'a> RosterEdit<'a> {
         self.commit(|roster| Entry::OwnerApproved {
             owner: member.id,
             name: member.name,
-            role: member.role,
+            role: member.role.without_rules(),
             key,
             roster,
         })
@@ -112,6 +115,15 @@ impl<'a> RosterEdit<'a> {
             owner.keys.retain(|other| other != key);
         }
         self.commit(|roster| Entry::OwnerKeyRemoved { owner: member.id, name: member.name, key: fingerprint, roster })
+    }
+
+    /// Replaces a person's rules.
+    pub fn set_rules(self, name: &OwnerName, rules: Vec<AccessRule>) -> EditResult {
+        self.change_rules(|roster| {
+            if let Some(person) = roster.owners.iter_mut().find(|person| person.name == *name) {
+                person.rules = rules;
+            }
+        })
     }
 
     /// Changes the roster's rules for orders.

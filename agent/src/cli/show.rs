@@ -212,13 +212,15 @@ fn describe_removed_keys(status: &AgentStatus) -> Option<String> {
 /// Returns the rows for the owners, the worker time and the policy.
 fn owners_rows(owners: &OwnersStatus, input: &HealthInput<'_>) -> Vec<(&'static str, Option<String>)> {
     let names: Vec<_> = owners.owners.iter().map(ToString::to_string).collect();
+    let permitted: Vec<_> = owners.permitted.iter().map(ToString::to_string).collect();
     let roster = match (owners.roster_version, owners.believed) {
         (0, _) => "none, so orders are refused".to_owned(),
         (version, false) => {
             format!("{version}, not signed by a trusted worker key; orders are refused until a new roster arrives")
         }
         (version, true) if names.is_empty() => format!("{version}, no owners"),
-        (version, true) => format!("{version}; owners {}", names.join(", ")),
+        (version, true) if permitted.is_empty() => format!("{version}; owners {}", names.join(", ")),
+        (version, true) => format!("{version}; owners {}; with rules {}", names.join(", "), permitted.join(", ")),
     };
     let now = input.controller_time();
     let answered = owners.answered_at.map(|at| format!("answered at {at}, {} ago", format_duration(now.since(at))));

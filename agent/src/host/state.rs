@@ -96,6 +96,8 @@ state_files! {
     Directory: "directory.json", 64 * 1024;
     /// The newest roster, and a mark that identifies it.
     Roster: "roster.json", 64 * 1024;
+    /// The rules of that roster. They are apart, so that version 0.4 can read the roster after a rollback.
+    Rules: "rules.json", 64 * 1024;
     /// Owners' orders: in force, in progress and remembered. Sized to match NODE_ORDERS_MAX.
     Orders: "orders.json", 8 << 20;
     /// The latest cutoff of any bundle. It stays if a restored worker signs a later bundle without it.

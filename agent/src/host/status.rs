@@ -201,6 +201,9 @@ pub struct OwnersStatus {
     pub believed: bool,
     /// The owners in the roster.
     pub owners: Vec<OwnerName>,
+    /// The people in it who have rules, for whichever nodes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub permitted: Vec<OwnerName>,
     /// Always true. After a rollback, version 0.4 cannot read the file without it.
     pub decide: bool,
     /// The latest worker time; `None` if none has arrived since the agent started.
@@ -307,6 +310,7 @@ impl AgentStatus {
     fn persistent_part(&self) -> Self {
         // See `was_upgraded_before_first_roster`.
         let owners = self.owners.clone().filter(|owners| owners.roster_version > 0);
+        let owners = owners.map(|owners| OwnersStatus { permitted: Vec::new(), ..owners });
         Self { run: None, ended: None, labels: None, ssh_removed: BTreeSet::new(), owners, ..self.clone() }
     }
 

@@ -272,11 +272,11 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
         let offer = orders.as_ref().map(Offer::parse).unwrap_or_default();
         let reply_has_order = offer.has_order();
         let accepted_report = report.orders.as_ref().filter(|_| chain != Some(late_chain_value()));
+        self.inbox.borrow_mut().note_announced_labels(extensions.get(agent::LABELS).and_then(|it| it.parse().ok()));
         self.process_orders(&certificate.hostname, accepted_report, offer)?;
         let owners_status = self.inbox.borrow().status(&policy);
         let labels = self.inbox.borrow().labels().cloned();
-        let known_digest = labels.as_ref().map(|labels| labels.digest().to_string());
-        if extensions.get(agent::LABELS).is_some_and(|digest| Some(digest) != known_digest.as_deref()) {
+        if self.inbox.borrow().have_labels_changed() {
             self.inbox.borrow_mut().refresh_worker_time();
         }
         if let Some(at) = extensions.get(SCHEDULES_CHANGED).and_then(|at| at.parse().ok()) {

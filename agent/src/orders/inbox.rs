@@ -72,6 +72,8 @@ pub struct OrderInbox {
     /// The latest time of boot that the clock has implied, to notice a clock that is held back.
     booted_at: UnixTime,
     freshness: Freshness,
+    /// The digest of this node's labels, according to the controller's last reply.
+    announced_labels: Option<Digest>,
     answered_at: Option<UnixTime>,
     /// When the worker's last answer arrived, as time since boot.
     answer_arrived_at: Duration,
@@ -123,6 +125,7 @@ impl OrderInbox {
             record,
             is_record_unsaved: false,
             freshness: Freshness::default(),
+            announced_labels: None,
             answered_at: None,
             answer_arrived_at: Duration::ZERO,
             schedules: Vec::new(),
@@ -175,8 +178,12 @@ impl OrderInbox {
         let news = self.unreported.iter().filter(|outcome| done.iter().all(|done| done.order_id != outcome.order_id));
         OrdersReport {
             bundle_version: self.bundle.as_ref().map_or(0, |bundle| bundle.bundle().version),
-            // An untrusted roster is requested again, since the current worker has re-signed it.
-            roster_version: self.roster.trusted_roster().map_or(0, VerifiedRoster::version),
+            // An untrusted roster is requested again, since the current worker has re-signed it. So is one without its rules.
+            roster_version: self
+                .roster
+                .trusted_roster()
+                .filter(|it| !it.lacks_rules())
+                .map_or(0, VerifiedRoster::version),
             freshness: question.map(|question| question.nonce),
             outcomes: done.iter().chain(news).take(OUTCOMES_MAX).cloned().collect(),
             states: None,
@@ -210,7 +217,7 @@ impl OrderInbox {
         }
         let (Some(roster), Some(bundle)) = (roster, &self.bundle) else { return Ok(()) };
         // It was verified with the answer's own bundle, which may be older, so its worker may have been retired since.
-        let roster = roster.signed().verify(bundle, &self.fleet);
+        let roster = roster.signed().verify_even_without_rules(bundle, &self.fleet);
         match roster.and_then(|roster| self.roster.with_newer_roster(roster, bundle)) {
             Ok(Some(next)) => self.persist_roster(state, next),
             Ok(None) => Ok(()),
@@ -264,7 +271,9 @@ impl OrderInbox {
 
     fn accept_roster(&mut self, state: &StateDir, signed: &SignedRoster) -> Result<(), OfferError> {
         let bundle = self.bundle.as_ref().ok_or(OfferError::NoBundle)?;
-        let new = signed.verify(bundle, &self.fleet).and_then(|new| self.roster.with_newer_roster(new, bundle));
+        let new = signed
+            .verify_even_without_rules(bundle, &self.fleet)
+            .and_then(|new| self.roster.with_newer_roster(new, bundle));
         match new.map_err(|error| OfferError::Refused("roster", error.into()))? {
             Some(next) => Ok(self.persist_roster(state, next)?),
             None => Ok(()),
@@ -369,6 +378,7 @@ impl OrderInbox {
             node: &self.node_id,
             hostname,
             aliases: &[],
+            labels: self.labels().filter(|_| !self.have_labels_changed()),
             roster,
             bundle_version: bundle.bundle().version,
             time,
@@ -606,6 +616,17 @@ impl OrderInbox {
         self.freshness.last_answer()?.labels.as_ref()
     }
 
+    /// Notes the digest that the controller has of this node's labels. That can only make the node wait for the worker.
+    pub fn note_announced_labels(&mut self, digest: Option<Digest>) {
+        self.announced_labels = digest;
+    }
+
+    /// Returns whether the controller knows of other labels than the worker's last answer has.
+    #[must_use]
+    pub fn have_labels_changed(&self) -> bool {
+        self.announced_labels.is_some_and(|digest| Some(digest) != self.labels().map(Labels::digest))
+    }
+
     /// Returns this machine's policy for orders.
     #[must_use]
     pub fn read_policy(&self) -> Policy {
@@ -616,7 +637,10 @@ impl OrderInbox {
     #[must_use]
     pub fn status(&self, policy: &Policy) -> OwnersStatus {
         let roster = self.roster.trusted_roster();
-        let owners = roster.iter().flat_map(|roster| &roster.roster().owners);
+        let named_in = |role| {
+            let people = roster.iter().flat_map(|roster| &roster.roster().owners);
+            people.filter(|person| person.role == role).map(|person| person.name.clone()).collect()
+        };
         let rules = policy.rules_in_force().map(|RuleInForce { kind, rule, .. }| {
             (kind, roster.map_or(rule, |roster| policy.rules.stricter_rule(roster.policy(), kind)))
         });
@@ -633,7 +657,8 @@ impl OrderInbox {
         OwnersStatus {
             roster_version: self.roster.version(),
             believed: roster.is_some(),
-            owners: owners.filter(|owner| owner.role == Role::Owner).map(|owner| owner.name.clone()).collect(),
+            owners: named_in(Role::Owner),
+            permitted: named_in(Role::Permitted),
             decide: true,
             answered_at: self.answered_at,
             taken_until: self.freshness.valid_until(),

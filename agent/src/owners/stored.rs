@@ -1,4 +1,4 @@
-//! `roster.json`: the newest roster, and a mark that identifies it.
+//! `roster.json` and `rules.json`: the newest roster, a mark that identifies it, and its rules.
 
 use lucia_proto::base::digest::Digest;
 use lucia_proto::owners::roster::{self, RosterError, SignedRoster, TakenRoster, VerifiedRoster};
@@ -31,15 +31,20 @@ impl CurrentRoster {
     /// Loads the roster. If its file is missing or unreadable, the next roster replaces it.
     #[must_use]
     pub fn load(state: &StateDir) -> Self {
-        Self { stored: state.read_json_or_ignore(StateFile::Roster).unwrap_or_default(), verified: None }
+        let stored: StoredRoster = state.read_json_or_ignore(StateFile::Roster).unwrap_or_default();
+        let roster = stored.roster.map(|roster| roster.with_rules(state.read_json_or_ignore(StateFile::Rules)));
+        Self { stored: StoredRoster { roster, ..stored }, verified: None }
     }
 
-    /// Writes the file.
+    /// Writes the files. After a crash between them the roster lacks its rules, and is fetched again.
     ///
     /// # Errors
     /// Any [`StateError`].
     pub fn write(&self, state: &StateDir) -> Result<(), StateError> {
-        state.replace_json_using_reserve(StateFile::Roster, &self.stored)
+        let roster = self.stored.roster.as_ref();
+        let alone = StoredRoster { roster: roster.map(|roster| roster.with_rules(None)), ..self.stored };
+        state.replace_json_using_reserve(StateFile::Roster, &alone)?;
+        roster.and_then(SignedRoster::rules).map_or(Ok(()), |rules| state.replace_json(StateFile::Rules, rules))
     }
 
     /// Returns the roster, if it is currently trusted.
@@ -59,7 +64,7 @@ impl CurrentRoster {
     pub fn reverify_with_bundle(&mut self, bundle: &VerifiedBundle, fleet: &Digest) {
         let warn = |error: &RosterError| tracing::warn!("rejected the saved roster: {error}");
         self.verified = self.stored.roster.as_ref().and_then(|signed| {
-            let checked = signed.verify(bundle, fleet);
+            let checked = signed.verify_even_without_rules(bundle, fleet);
             let checked = checked
                 .and_then(|verified| roster::accept_unless_rollback(self.stored.mark.as_ref(), verified, bundle));
             checked.inspect_err(warn).ok()
@@ -73,7 +78,10 @@ impl CurrentRoster {
     /// If `new` is older, or is a different roster with the same version.
     pub fn with_newer_roster(&self, new: VerifiedRoster, bundle: &VerifiedBundle) -> Result<Option<Self>, RosterError> {
         let new = roster::accept_unless_rollback(self.stored.mark.as_ref(), new, bundle)?;
-        if self.verified.as_ref() == Some(&new) {
+        let adds_nothing = |current: &VerifiedRoster| {
+            *current == new || (new.lacks_rules() && current.version_mark() == new.version_mark())
+        };
+        if self.verified.as_ref().is_some_and(adds_nothing) {
             return Ok(None);
         }
         let stored =

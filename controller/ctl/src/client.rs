@@ -95,6 +95,8 @@ pub(crate) struct OwnerIdentity {
     /// Whether this key has applied to join the roster.
     has_applied: bool,
     pub(crate) key: OwnerSigner,
+    /// That of a key for CI. Any other login has its own in a note.
+    pub(crate) encryption_key: Option<lucia_proto::pki::key::PrivateKey>,
     read_only: Mutex<ReadOnlyState>,
     following: FollowingState,
     /// The key's file.
@@ -139,6 +141,7 @@ impl OwnerIdentity {
             has_applied,
             root,
             key,
+            encryption_key: None,
             read_only,
             following: FollowingState::default(),
             file,

@@ -28,7 +28,9 @@ use lucia_proto::pki::controller_url::ControllerUrl;
 use serde::{Deserialize, Serialize};
 
 use crate::files::{self, FileError, parent_dir};
+use crate::keys::secret::{self, KeySecretError, LoadedSecret};
 use crate::problem::{CONFIG, USAGE, problems};
+use lucia_people::key_secret::KeySecret;
 
 /// The controller's default socket.
 const SOCKET: &str = "/run/lucia/controller.sock";
@@ -57,6 +59,7 @@ problems! {
         Unknown(name: ContextName) = "", USAGE, ["unknown context {name}"],
             ["see luciactl account context list, or create one with luciactl login"];
         NoneInUse = "", USAGE, ["no context is selected"], ["select one with luciactl account context use NAME, or create one with luciactl login"];
+        Secret(error: KeySecretError) = error.code(), CONFIG, ["{error}"], ["{}", error.hint()];
         NoHome = "", CONFIG, ["cannot find the contexts file: neither XDG_CONFIG_HOME nor HOME is set"], ["pass --config FILE"];
         Taken(name: ContextName) = "context_taken", USAGE,
             ["context {name} already exists with a different controller, root or owner"],
@@ -77,6 +80,9 @@ pub(crate) struct ContextArgs {
     /// Read the contexts from this file.
     #[arg(long, global = true, help_heading = "Global options", value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
+    /// Use the key for CI in this file, in place of a context [env: LUCIACTL_KEY has the key itself].
+    #[arg(long, global = true, help_heading = "Global options", value_name = "FILE", conflicts_with_all = ["socket", "context"])]
+    pub(crate) key_file: Option<PathBuf>,
     /// Read the owner key's passphrase from the first line of this file, such as /dev/fd/3.
     #[arg(long, global = true, help_heading = "Global options", value_name = "FILE")]
     pub(crate) passphrase_file: Option<PathBuf>,
@@ -99,6 +105,8 @@ pub(crate) struct OwnerContext {
     pub(crate) key: PathBuf,
     /// How long the key stays unlocked after its passphrase was typed.
     pub(crate) unlock_time: Duration,
+    /// A key for CI. No file then exists at `key`, but the notes are beside it.
+    pub(crate) secret: Option<LoadedSecret>,
 }
 
 /// One context as stored in the file.
@@ -183,10 +191,24 @@ impl Config {
             (Some(socket), None, None, None, None) => Ok(Context::Socket(home.join(socket))),
             (None, Some(controller), Some(root), Some(name), Some(key)) => {
                 let (root, key, unlock_time) = (home.join(root), home.join(key), self.contexts.unlock_time());
-                Ok(Context::Owner(OwnerContext { controller, root, name, key, unlock_time }))
+                Ok(Context::Owner(OwnerContext { controller, root, name, key, unlock_time, secret: None }))
             }
             _ => Err(ContextError::Neither(files::display_path(&self.path), name.clone())),
         }
+    }
+
+    fn context_of_secret(&self, secret: KeySecret) -> Result<Context, FileError> {
+        // No context's name starts with a dot.
+        let directory =
+            self.config_dir().join(format!(".key-{}", secret.key.public().fingerprint().verification_code()));
+        let (root, key) = (directory.join("root.pem"), directory.join("owner.key"));
+        files::ensure_private_directory(&directory)?;
+        if !root.exists() {
+            files::replace(&root, &secret.root.pem())?;
+        }
+        let (controller, name, secret) =
+            (secret.controller.clone(), secret.name.clone(), Some(LoadedSecret(secret.into())));
+        Ok(Context::Owner(OwnerContext { controller, root, name, key, unlock_time: Duration::ZERO, secret }))
     }
 
     /// Writes the file.
@@ -200,11 +222,16 @@ impl Config {
     }
 }
 
-/// Resolves `context_args` to the socket it names, the context it names, the current context or the default socket, in that
+/// Resolves `context_args` to the socket it names, the context it names, a key for CI, the current context or the default socket, in that
 /// order.
 pub(crate) fn resolve_context(context_args: &ContextArgs) -> Result<(Option<ContextName>, Context), ContextError> {
     if let Some(socket) = &context_args.socket {
         return Ok((None, Context::Socket(socket.clone())));
+    }
+    if context_args.context.is_none()
+        && let Some(secret) = secret::read(context_args.key_file.as_deref()).map_err(ContextError::Secret)?
+    {
+        return Ok((None, Config::load(context_args)?.context_of_secret(secret).map_err(ContextError::File)?));
     }
     let config = match Config::load(context_args) {
         // The socket works without a home directory.

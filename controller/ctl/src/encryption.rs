@@ -5,10 +5,16 @@ use std::collections::BTreeSet;
 use lucia_daemon::random;
 use lucia_people::api::calls::PeopleCall;
 use lucia_people::api::encryption_keys::EncryptionKeysView;
+use lucia_people::rights::Rights;
+use lucia_proto::base::ids::NodeId;
+use lucia_proto::orders::OrderKind;
 use lucia_proto::owners::encryption_key::SignedEncryptionKey;
+use lucia_proto::owners::owner::Owner;
 use lucia_proto::owners::owner::{OwnerName, Role};
+use lucia_proto::owners::rules::RuleSubject;
 use lucia_proto::pki::envelope::Recipient;
 use lucia_proto::pki::key::PrivateKey;
+use lucia_proto::stacks::names::StackName;
 use serde::{Deserialize, Serialize};
 
 use crate::client::{Client, OwnerIdentity};
@@ -30,6 +36,9 @@ struct KeyNote {
 
 /// Returns this login's key, if it has one. That of version 0.4 stays in use, so that it opens the logs of that time.
 pub(crate) fn load_own_key(me: &OwnerIdentity) -> Result<Option<PrivateKey>, FileError> {
+    if let Some(key) = &me.encryption_key {
+        return Ok(Some(key.clone()));
+    }
     let file = me.fleet_note_path(NOTE);
     let explain = |error| if let FileError::Note(path) = error { FileError::EncryptionKey(path) } else { error };
     let pem = match files::read_note(&file, NOTE_MAX).map_err(explain)? {
@@ -61,7 +70,7 @@ pub(crate) async fn share_own_key(client: &Client, me: &OwnerIdentity) -> Result
 
 /// Shares the key of a login that was just approved. A failure must not stop the command that noticed the approval.
 pub(crate) async fn share_key_of_new_owner(client: &Client, me: &OwnerIdentity, role: Role) {
-    if role == Role::Owner
+    if role != Role::Viewer
         && let Err(error) = share_own_key(client, me).await
     {
         print_note(&format!(
@@ -74,7 +83,7 @@ pub(crate) async fn share_key_of_new_owner(client: &Client, me: &OwnerIdentity, 
 /// Those for whom this run encrypts.
 pub(crate) struct Readers {
     pub(crate) own_key: PrivateKey,
-    /// The logins of the roster's owners, with this one first.
+    /// The logins of the owners and of those whose rules cover the order, with this one first.
     pub(crate) all: Vec<Recipient>,
     /// The other owners of whom the controller has no key.
     pub(crate) left_out: Vec<OwnerName>,
@@ -83,7 +92,30 @@ pub(crate) struct Readers {
 impl Readers {
     /// Fetches and verifies the owners' keys. Shares this login's if it is missing, as after an upgrade or a restore.
     pub(crate) async fn fetch(client: &Client, me: &OwnerIdentity) -> Result<Self, Failure> {
-        let roster = &trust::fetch_confirmed(client, me).await?.roster;
+        Self::fetch_with(client, me, |_| false).await
+    }
+
+    /// Like [`Self::fetch`], with each permitted person who may change this stack on all these nodes.
+    pub(crate) async fn fetch_for_stack(
+        client: &Client,
+        me: &OwnerIdentity,
+        name: &StackName,
+        nodes: &BTreeSet<NodeId>,
+    ) -> Result<Self, Failure> {
+        let stack = RuleSubject::One(name.as_str());
+        Self::fetch_with(client, me, |rights| {
+            nodes.iter().all(|node| rights.may_sign(OrderKind::Stack, stack, Some(node)))
+        })
+        .await
+    }
+
+    async fn fetch_with(
+        client: &Client,
+        me: &OwnerIdentity,
+        may_read: impl Fn(&Rights) -> bool,
+    ) -> Result<Self, Failure> {
+        let trust = trust::fetch_confirmed(client, me).await?;
+        let roster = &trust.roster;
         let listed: EncryptionKeysView = client.call(PeopleCall::EncryptionKeys, &"").await?;
         let (verified, own_key) = (listed.verify(roster), load_or_create_own_key(me)?);
         let own = Recipient::of_own_key(&own_key);
@@ -93,7 +125,13 @@ impl Readers {
         let with_key: BTreeSet<_> = verified.iter().map(|(owner, _)| &owner.id).chain([me.id()]).collect();
         let owners = roster.roster().owners.iter().filter(|owner| owner.role == Role::Owner);
         let left_out = owners.filter(|owner| !with_key.contains(&owner.id)).map(|owner| owner.name.clone()).collect();
-        let others = verified.into_iter().map(|(_, reader)| reader).filter(|reader| *reader != own);
+        let is_reader =
+            |person: &Owner| person.role == Role::Owner || person.id == *me.id() || may_read(&trust.rights_of(person));
+        let others = verified
+            .into_iter()
+            .filter(|(person, _)| is_reader(person))
+            .map(|(_, reader)| reader)
+            .filter(|reader| *reader != own);
         Ok(Self { all: [own.clone()].into_iter().chain(others).collect(), own_key, left_out })
     }
 }

@@ -174,6 +174,22 @@ pub(crate) fn read_note<T: DeserializeOwned>(path: &Path, max_bytes: usize) -> R
 /// # Errors
 /// If it cannot be read, or is a file that others can read.
 pub(crate) fn read_first_line(path: &Path, max_bytes: usize) -> Result<Zeroizing<String>, FileError> {
+    let bytes = read_secret_bytes(path, max_bytes)?;
+    let decoded = Zeroizing::new(text_file::decode(&bytes).map_err(|_| FileError::Text(path.to_owned()))?);
+    // A key of 0.4.0 may have the byte order mark in its passphrase.
+    let text = str::from_utf8(&bytes).unwrap_or(&decoded);
+    let line = text.lines().find(|line| !text_file::trim(line).is_empty());
+    Ok(Zeroizing::new(line.unwrap_or(text).trim_end_matches('\n').to_owned()))
+}
+
+/// Like [`read_first_line`], for the whole text.
+pub(crate) fn read_secret(path: &Path, max_bytes: usize) -> Result<Zeroizing<String>, FileError> {
+    text_file::decode(&read_secret_bytes(path, max_bytes)?)
+        .map(Zeroizing::new)
+        .map_err(|_| FileError::Text(path.to_owned()))
+}
+
+fn read_secret_bytes(path: &Path, max_bytes: usize) -> Result<Zeroizing<Vec<u8>>, FileError> {
     let failed = |source| FileError::Io(path.to_owned(), source);
     let file = File::open(path).map_err(failed)?;
     let found = file.metadata().map_err(failed)?;
@@ -185,11 +201,7 @@ pub(crate) fn read_first_line(path: &Path, max_bytes: usize) -> Result<Zeroizing
     if file.take(max_bytes as u64 + 1).read_to_end(&mut bytes).map_err(failed)? > max_bytes {
         return Err(FileError::TooLong(path.to_owned(), max_bytes));
     }
-    let decoded = Zeroizing::new(text_file::decode(&bytes).map_err(|_| FileError::Text(path.to_owned()))?);
-    // A key of 0.4.0 may have the byte order mark in its passphrase.
-    let text = str::from_utf8(&bytes).unwrap_or(&decoded);
-    let line = text.lines().find(|line| !text_file::trim(line).is_empty());
-    Ok(Zeroizing::new(line.unwrap_or(text).trim_end_matches('\n').to_owned()))
+    Ok(bytes)
 }
 
 /// Creates a private directory, or checks the existing one.

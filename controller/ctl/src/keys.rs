@@ -2,6 +2,7 @@
 
 pub(crate) mod owner_key;
 pub(crate) mod passphrase;
+pub(crate) mod secret;
 pub(crate) mod session_file;
 pub(crate) mod signer;
 pub(crate) mod ssh_agent;

@@ -4,6 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use lucia_people::api::owner_api::RosterView;
+use lucia_people::rights::Rights;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::text::{error_chain, escape};
 use lucia_proto::base::time::UnixTime;
@@ -12,6 +13,7 @@ use lucia_proto::orders::OrderKind;
 use lucia_proto::owners::owner::{Owner, OwnerName};
 use lucia_proto::owners::policy::Rule;
 use lucia_proto::owners::roster::{self, RosterError, SignedRoster, TakenRoster, VerifiedRoster};
+use lucia_proto::owners::rules::AccessRule;
 use lucia_proto::pki::bundle::{BundleError, CaCutoff, SignedBundle, VerifiedBundle};
 use lucia_proto::register::RegisterError;
 use serde::de::DeserializeOwned;
@@ -57,9 +59,24 @@ problems! {
         Viewer(name: OwnerName) = "role_required", REFUSED,
             ["nothing was done: {name} is a viewer, and only owners can sign orders."],
             ["Ask an owner (see luciactl account owners), or ask the worker's administrator to make you one"];
+        OwnersOnly(kind: OrderKind) = "role_required", REFUSED,
+            ["nothing was done: only owners can sign {} orders", kind.as_str()], ["ask an owner; see luciactl account owners"];
+        NotPermitted(name: OwnerName, missing: String, rules: String) = "not_permitted", REFUSED,
+            ["nothing was done: {name} has no rule that allows {missing}. {rules}"],
+            ["ask an owner to give this order, or to add a rule on the site's host: lucia-enrollment-worker owner allow"];
         Forbidden(kind: OrderKind) = "kind_forbidden", REFUSED,
             ["nothing was done: the fleet's policy forbids {} orders", kind.as_str()],
             ["to allow them, run on the worker's host: lucia-enrollment-worker roster policy set {}=allow", kind.as_str()];
+    }
+}
+
+impl RosterProblem {
+    pub(crate) fn not_permitted(rights: &Rights, missing: String) -> Self {
+        let describe = |rule: &AccessRule| {
+            format!("{} on {} ({})", rule.describe_permissions(), rule.describe_nodes(), rule.describe_end(rights.now))
+        };
+        let rules = Vec::from_iter(rights.person.rules.iter().map(describe)).join("; ");
+        Self::NotPermitted(rights.person.name.clone(), missing, format!("The rules are: {rules}"))
     }
 }
 

@@ -11,12 +11,14 @@ use lucia_proto::pki::certificate::CertificateError;
 use lucia_proto::pki::chain::Root;
 
 use crate::client::{Client, OwnerIdentity};
+use crate::context::OwnerContext;
 use crate::context::{self, Context, ContextArgs, ContextName};
 use crate::encryption;
 use crate::files::{self, FileError, IsSecret};
 use crate::keys::passphrase::PassphraseSource;
+use crate::keys::secret::LoadedSecret;
 use crate::keys::session_file::{ReadOnlyState, SessionFile};
-use crate::keys::signer::OwnerSigner;
+use crate::keys::signer::{KeyBackend, OwnerSigner};
 use crate::output::Output;
 use crate::problem::{CONFIG, Failure, USAGE, problems};
 use crate::roster;
@@ -57,6 +59,15 @@ impl Session {
         let (name, context) = context::resolve_context(place)?;
         let client = match &context {
             Context::Socket(socket) => Client::Socket(socket.clone()),
+            Context::Owner(OwnerContext { controller, key: file, secret: Some(LoadedSecret(secret)), .. }) => {
+                let source = PassphraseSource::Terminal(std::time::Duration::ZERO);
+                let key = OwnerSigner::unlocked(KeyBackend::Memory(secret.key.clone()), file, source);
+                let sessions = SessionFile::new(controller, secret.root.sha256(), file);
+                let read_only = ReadOnlyState { file: sessions, key: None, may_start: false, is_required: false };
+                let mut me = OwnerIdentity::new(controller, secret.root.clone(), key, file, read_only)?;
+                me.encryption_key = Some(secret.encryption_key.clone());
+                Client::Owner(Box::new(me))
+            }
             Context::Owner(owner) => {
                 let root = read_root_certificate(&owner.root)?;
                 let source = PassphraseSource::new(place.passphrase_file.as_deref(), owner.unlock_time);

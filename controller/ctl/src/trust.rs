@@ -13,13 +13,13 @@ use lucia_people::api::calls::PeopleCall;
 use lucia_people::api::owner_api::{RosterView, TrustView};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
-use lucia_proto::base::json;
-use lucia_proto::base::limits::{JSON_DEPTH_MAX, REGISTER_MAX, ROSTER_PAYLOAD_MAX};
+use lucia_proto::base::limits::REGISTER_MAX;
 use lucia_proto::base::text::{error_chain, escape};
 use lucia_proto::orders::OrderKind;
 use lucia_proto::owners::freshness::{Freshness, FreshnessAnswer, FreshnessError, SignedFreshness};
 use lucia_proto::owners::owner::{OwnerId, OwnerName, Role};
 use lucia_proto::owners::roster::{Roster, RosterError};
+use lucia_proto::owners::rules::RuleSubject;
 use lucia_proto::pki::bundle::VerifiedBundle;
 use lucia_proto::pki::rollback::HighWaterMark;
 use lucia_proto::register::{Register, RegisterError, VerifiedRegister};
@@ -89,8 +89,16 @@ pub(crate) async fn require_signing_permission(
     let trust = if needs_worker { fetch_with_time(client, me).await? } else { fetch(client, me).await? };
     let (owner, _) = trust.roster.find_owner_key(&me.key.public().fingerprint()).ok_or(RosterProblem::NotIn)?;
     match owner.role {
-        Role::Owner => (),
         Role::Viewer => return Err(RosterProblem::Viewer(owner.name.clone()).into()),
+        Role::Permitted | Role::Owner => (),
+    }
+    let rights = trust.rights_of(owner);
+    if let Some(kind) = kinds.iter().find(|kind| !rights.may_sign(**kind, RuleSubject::Any, None)) {
+        return Err(match kind.permitted_as() {
+            Some(kind) => RosterProblem::not_permitted(&rights, kind.as_str().to_owned()),
+            None => RosterProblem::OwnersOnly(*kind),
+        }
+        .into());
     }
     kinds.iter().try_for_each(|kind| roster::check_policy_allows(&trust.roster, *kind))?;
     if needs_worker { fetch_confirmed(client, me).await } else { Ok(trust) }
@@ -229,6 +237,5 @@ pub(crate) async fn fetch_roster(client: &Client) -> Result<Roster, Failure> {
         return Ok(fetch(client, me).await?.roster.roster().clone());
     }
     let signed = client.call::<RosterView>(PeopleCall::Roster, &"").await?.roster.ok_or(RosterProblem::None)?;
-    let roster = json::from_slice(signed.parts().payload(), ROSTER_PAYLOAD_MAX, JSON_DEPTH_MAX);
-    Ok(roster.map_err(|error| RosterProblem::Strange(escape(&error.to_string())))?)
+    Ok(signed.unverified_roster().map_err(|error| RosterProblem::Strange(escape(&error_chain(&error))))?)
 }

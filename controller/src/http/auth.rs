@@ -9,6 +9,7 @@ use lucia_people::api::calls::{MemberAccess, PeopleCall, ReadOnlyRule, RequiredC
 use lucia_people::api::read_only::ReadScope;
 use lucia_people::api::sign_in::SESSION_COOKIE;
 use lucia_proto::base::code::Code;
+use lucia_proto::owners::owner::{OwnerName, Role};
 use lucia_proto::owners::owner_proof::{Method as ProofMethod, OWNER_PROOF_HEADER};
 use lucia_proto::pki::key::Fingerprint;
 
@@ -48,8 +49,7 @@ pub(super) fn authenticate_member(
         state.shared.parts.people.charge_change_rate_limit(&session.id, from)?;
     }
     if session.role < role {
-        let message = "only owners can do this; viewers have read-only access";
-        return Err(Refusal::new(Code::RoleRequired, message).log_detail(format!("{} is a viewer", session.name)));
+        return Err(role_refusal(&session.name, session.role));
     }
     if let RequiredCredential::Key(command) = takes {
         let message = format!("Signing in is not enough: this requires an owner key. Run: {command}");
@@ -82,10 +82,7 @@ fn authenticate_by_proof(
     let (verified, scope) =
         state.shared.parts.people.authenticate_owner(&OwnerCall { proof: &proof, method, target, body }, from)?;
     let owner = verified.owner();
-    verified.require_role(required.role).map_err(|code| {
-        Refusal::new(code, "only owners can do this; viewers have read-only access")
-            .log_detail(format!("{} is a viewer", owner.name))
-    })?;
+    verified.require_role(required.role).map_err(|_| role_refusal(&owner.name, owner.role))?;
     let via = match scope {
         None => AuditVia::Key,
         Some(scope) if read_only_session_allows(route, body, scope, &proof.key) => AuditVia::Session,
@@ -97,6 +94,14 @@ fn authenticate_by_proof(
         }
     };
     Ok((Requester::Owner { id: owner.id.clone(), name: owner.name.clone(), from, via }, scope))
+}
+
+fn role_refusal(name: &OwnerName, role: Role) -> Refusal {
+    let message = match role {
+        Role::Viewer => "only owners can do this; viewers have read-only access",
+        Role::Permitted | Role::Owner => "only owners can do this; no rule can allow it",
+    };
+    Refusal::new(Code::RoleRequired, message).log_detail(format!("the role of {name} is {}", role.as_str()))
 }
 
 fn read_only_session_allows(route: &RouteTarget, body: &[u8], scope: ReadScope, key: &Fingerprint) -> bool {

@@ -9,16 +9,19 @@ use lucia_people::api::host_api::{EVENTS_PER_ANSWER_MAX, EventLine, NodeLine};
 use lucia_people::api::join_tokens::sort_for_display;
 use lucia_people::api::order_state::DraftState;
 use lucia_people::api::owner_api::DraftLine;
+use lucia_people::api::scripts::ScriptLine;
 use lucia_people::api::stacks::NodeStacks;
 use lucia_people::api::states::NodeStates;
 use lucia_people::diagnosis::Diagnosis;
 use lucia_people::diagnosis::describe_removed_node;
+use lucia_people::rights::Rights;
 use lucia_people::text::name_order::natural_sort_key;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::{AUDIT_PER_ANSWER_MAX, NODES_PER_ANSWER_MAX, ORDER_READERS_MAX};
 use lucia_proto::base::names::Hostname;
 use lucia_proto::orders::{Body, OrderKind};
+use lucia_proto::owners::owner::OwnerId;
 use lucia_proto::owners::owner::{PageOrigin, Role};
 use lucia_proto::owners::roster::VerifiedRoster;
 use lucia_proto::pki::controller_url::ControllerUrl;
@@ -75,9 +78,21 @@ impl PageRequest {
         Some(Requester::Owner { id: session.id.clone(), name: session.name.clone(), from, via: AuditVia::Session })
     }
 
-    /// Drafting is available only to an owner, in a fleet with a roster.
+    /// Returns the rights of a permitted person.
+    fn rights(&self, parts: &Parts) -> Option<Rights> {
+        parts.orders.rights_of(&self.session.as_ref().filter(|session| session.role == Role::Permitted)?.id)
+    }
+
+    fn readable_scripts(&self, parts: &Parts) -> Vec<ScriptLine> {
+        let (mut scripts, rights) = (parts.scripts.all().scripts, self.rights(parts));
+        scripts
+            .retain(|line| self.may_read_scripts() || rights.as_ref().is_some_and(|it| it.may_read_saved_script(line)));
+        scripts
+    }
+
+    /// Drafting is not available to a viewer, or in a fleet without a roster.
     fn drafting_context(&self, parts: &Parts) -> Option<DraftingContext> {
-        let session = self.session.as_ref().filter(|session| session.role >= Role::Owner)?;
+        let session = self.session.as_ref().filter(|session| session.role != Role::Viewer)?;
         let roster = parts.people.verified_roster();
         let here = roster
             .as_deref()
@@ -178,7 +193,10 @@ impl PageRequest {
         let sequence = parts.journal.events_after(u64::MAX, 1).last_sequence;
         let frame = |title: &str| {
             let frame = PageContext::new(title, self.page.path(), self.current_user(), parts.clock.now());
-            frame.with_drafting(self.drafting_context(parts)).with_event_sequence(sequence)
+            frame
+                .with_drafting(self.drafting_context(parts))
+                .with_rights(self.rights(parts))
+                .with_event_sequence(sequence)
         };
         match self.page {
             Page::Servers => {
@@ -272,7 +290,11 @@ impl PageRequest {
                     frame(&format!("Order {code}")),
                     if page.is_some() { None } else { self.parse_query_param::<NodeId>("node")? },
                 );
-                let job = line.kind.is_job().then(|| load_job_facts(parts, &frame, code, only.as_ref())).transpose()?;
+                let job = line
+                    .kind
+                    .is_job()
+                    .then(|| load_job_facts(parts, &frame, read.body(), code, only.as_ref()))
+                    .transpose()?;
                 let job = job.map(|job| job.with_page(page));
                 let is_removal = read.body().effect().removes_identity() || line.kind == OrderKind::Dismiss;
                 let removed = read.head().nodes.first().filter(|_| is_removal);
@@ -281,13 +303,18 @@ impl PageRequest {
                 let page = OrderPage::new(frame, &facts).with_job(job).with_remains(remains);
                 render(&page.with_headlines(self.script_headlines(parts)))
             }
-            Page::Run => render(&RunPage {
-                frame: frame("Run a script"),
-                nodes: &job_candidates(parts),
-                scripts: &parts.scripts.all().scripts,
-            }),
-            Page::Restart => render(&RestartPage { frame: frame("Restart"), nodes: &job_candidates(parts) }),
-            Page::Scripts => render(&ScriptsPage { frame: frame("Scripts"), scripts: &parts.scripts.all().scripts }),
+            Page::Run => {
+                let frame = frame("Run a script");
+                let nodes = &job_candidates(parts, |node| frame.may_on("exec", node));
+                render(&RunPage { frame, nodes, scripts: &self.readable_scripts(parts) })
+            }
+            Page::Restart => {
+                let frame = frame("Restart");
+                let nodes =
+                    &job_candidates(parts, |it| frame.may_on("restart", it) || frame.may_on("restart-service", it));
+                render(&RestartPage { frame, nodes })
+            }
+            Page::Scripts => render(&ScriptsPage { frame: frame("Scripts"), scripts: &self.readable_scripts(parts) }),
             Page::Updates => {
                 let orders = parts.orders.list_matching(|_, head| head.kind == OrderKind::InstallUpdates);
                 render(&UpdatesPage {
@@ -319,7 +346,9 @@ impl PageRequest {
             }),
             Page::Stacks => {
                 let (keys, roster) = (parts.people.encryption_keys(), parts.people.verified_roster());
-                let keys = roster.iter().flat_map(|roster| keys.verify(roster)).take(ORDER_READERS_MAX);
+                let keys = roster.iter().flat_map(|roster| keys.verify(roster));
+                let is_user = |id: &OwnerId| self.session.as_ref().is_some_and(|session| session.id == *id);
+                let keys = keys.filter(|(of, _)| of.role == Role::Owner || is_user(&of.id)).take(ORDER_READERS_MAX);
                 let readers = Vec::from_iter(keys.map(|(_, reader)| Base64PublicKey(reader.key().clone())));
                 render(&StacksPage::new(frame("Stacks"), &all_node_stacks(parts), &stack_orders(parts), &readers))
             }
@@ -327,7 +356,11 @@ impl PageRequest {
                 frame: frame("Schedules"),
                 schedules: &parts.orders.schedules_view().schedules,
             }),
-            Page::Logs => render(&LogsPage { frame: frame("Logs"), nodes: &parts.list_nodes().nodes }),
+            Page::Logs => {
+                let (frame, mut nodes) = (frame("Logs"), parts.list_nodes().nodes);
+                nodes.retain(|node| frame.may_on("logs", &node.node_id));
+                render(&LogsPage { frame, nodes: &nodes })
+            }
             Page::Keys => {
                 render(&KeysPage::new(frame("SSH keys"), &all_node_states(parts)).with_labels(parts.labels.all()))
             }
@@ -390,6 +423,7 @@ impl PageRequest {
 fn load_job_facts(
     parts: &Parts,
     frame: &PageContext,
+    body: &Body,
     code: &VerificationCode,
     only_node: Option<&NodeId>,
 ) -> Result<JobFacts, Refusal> {
@@ -406,17 +440,18 @@ fn load_job_facts(
         let result = parts.jobs.node_result(wave.as_ref().unwrap_or(code), id).ok()?.result;
         Some((result.output, result.updates))
     };
-    Ok(JobFacts::new(frame, view, only_node, output, |id| parts.fleet.agent_details(id)).with_rollout(rollout))
+    let may_read = frame.may_give(body, &Vec::from_iter(view.nodes.iter().map(|node| node.node_id.clone())));
+    Ok(JobFacts::new(may_read, view, only_node, output, |id| parts.fleet.agent_details(id)).with_rollout(rollout))
 }
 
 /// The nodes that can be chosen for a job, by name.
-fn job_candidates(parts: &Parts) -> Vec<JobCandidate> {
+fn job_candidates(parts: &Parts, is_allowed: impl Fn(&NodeId) -> bool) -> Vec<JobCandidate> {
     let candidate = |line: NodeLine| JobCandidate {
         labels: parts.labels.for_node(&line.node_id),
         agent: parts.fleet.agent_details(&line.node_id),
         line,
     };
-    parts.list_nodes().nodes.into_iter().map(candidate).collect()
+    parts.list_nodes().nodes.into_iter().filter(|line| is_allowed(&line.node_id)).map(candidate).collect()
 }
 
 /// Returns the newest order that admits this machine, unless it can no longer take effect.

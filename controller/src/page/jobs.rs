@@ -108,16 +108,16 @@ pub(crate) struct JobFacts {
 }
 
 impl JobFacts {
-    /// `lookup_output` is never called for a viewer.
+    /// `lookup_output` is called only if the user `may_read` the results.
     pub(crate) fn new(
-        frame: &PageContext,
+        may_read: bool,
         mut progress: ProgressView,
         only_node: Option<&NodeId>,
         lookup_output: impl Fn(&NodeId) -> Option<(JobOutput, Option<Box<UpdatesResult>>)>,
         lookup_agent: impl Fn(&NodeId) -> Option<AgentLine>,
     ) -> Self {
         progress.nodes.retain(|node| only_node.is_none_or(|only| node.node_id == *only));
-        let mut ended: Vec<_> = progress.nodes.iter().filter(|node| node.has_result && frame.user_is_owner()).collect();
+        let mut ended: Vec<_> = progress.nodes.iter().filter(|node| node.has_result && may_read).collect();
         // Failures get the room first.
         ended.sort_by_key(|node| node.stage == NodeStage::Done);
         let (mut outputs, mut changes, mut size) = (BTreeMap::new(), BTreeMap::new(), 0);

@@ -74,7 +74,7 @@ impl<'a> MachinePage<'a> {
                 .filter(|_| !refused)
                 .unwrap_or_else(|| pending.next.to_sentence()),
             erase: ERASE,
-            admit: admit_button(machine).filter(|_| frame.drafting.is_some() && !refused),
+            admit: admit_button(machine).filter(|_| frame.drafting.is_some() && frame.user_is_owner() && !refused),
             refused,
             admission,
             task: machine.task.as_ref().map(|task| {

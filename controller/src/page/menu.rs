@@ -47,7 +47,7 @@ pub(super) struct MenuEntry {
     pub(super) is_current: bool,
 }
 
-pub(super) fn menu_groups(route: &str, is_owner: bool) -> Vec<MenuGroup> {
+pub(super) fn menu_groups(route: &str, is_allowed: impl Fn(&str) -> bool) -> Vec<MenuGroup> {
     // A document without an entry highlights its parent.
     let current = match route {
         "/servers/{id}" | "/devices/{id}" | "/run" | "/restart" => "/",
@@ -59,7 +59,7 @@ pub(super) fn menu_groups(route: &str, is_owner: bool) -> Vec<MenuGroup> {
         route => route,
     };
     let group = |(name, links): (&'static str, &[Link])| {
-        let allowed = links.iter().filter(|(path, ..)| is_owner || !matches!(*path, "/scripts" | "/logs"));
+        let allowed = links.iter().filter(|(path, ..)| is_allowed(path));
         let entries = allowed.map(|&(path, name, icon)| MenuEntry { path, name, icon, is_current: path == current });
         MenuGroup { name, entries: entries.collect() }
     };

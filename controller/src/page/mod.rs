@@ -30,11 +30,15 @@ mod words;
 
 use askama::Template;
 use lucia_people::api::order_state::{DraftState, JobVerdict, NodeStage};
+use lucia_people::rights::Rights;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::digest::Digest;
+use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::time::UnixTime;
+use lucia_proto::orders::Body;
 use lucia_proto::orders::OrderKind;
 use lucia_proto::owners::owner::{OwnerId, OwnerName, Role};
+use lucia_proto::owners::rules::{LOGS, RuleSubject};
 
 use crate::refusal::Refusal;
 
@@ -88,17 +92,23 @@ pub(crate) struct PageContext {
     pub(crate) now: UnixTime,
     /// Absent for viewers, and in a fleet without a roster.
     pub(crate) drafting: Option<DraftingContext>,
+    /// Only for a permitted person.
+    rights: Option<Rights>,
     /// The newest event at the time of rendering, so that the stream can tell whether the document is out of date.
     pub(crate) sequence: u64,
 }
 
 impl PageContext {
     pub(crate) fn new(title: &str, route: &'static str, user: Option<CurrentUser>, now: UnixTime) -> Self {
-        Self { title: title.to_owned(), at: route, who: user, now, drafting: None, sequence: 0 }
+        Self { title: title.to_owned(), at: route, who: user, now, drafting: None, rights: None, sequence: 0 }
     }
 
     pub(crate) fn with_drafting(self, drafting: Option<DraftingContext>) -> Self {
         Self { drafting, ..self }
+    }
+
+    pub(crate) fn with_rights(self, rights: Option<Rights>) -> Self {
+        Self { rights, ..self }
     }
 
     pub(crate) fn with_event_sequence(self, sequence: u64) -> Self {
@@ -106,7 +116,11 @@ impl PageContext {
     }
 
     fn menu(&self) -> Vec<menu::MenuGroup> {
-        menu::menu_groups(self.at, self.user_is_owner())
+        menu::menu_groups(self.at, |path| match path {
+            "/scripts" => self.may("exec"),
+            "/logs" => self.may("logs"),
+            _ => true,
+        })
     }
 
     fn drafts_to_sign(&self) -> usize {
@@ -115,6 +129,32 @@ impl PageContext {
 
     fn user_is_owner(&self) -> bool {
         self.who.as_ref().is_some_and(|who| who.role >= Role::Owner)
+    }
+
+    /// Whether the user may do this on at least one node. `kind` is as a rule names it.
+    fn may(&self, kind: &str) -> bool {
+        self.allows(kind, RuleSubject::Any, None)
+    }
+
+    pub(crate) fn may_on(&self, kind: &str, node: &NodeId) -> bool {
+        self.allows(kind, RuleSubject::Any, Some(node))
+    }
+
+    fn allows(&self, kind: &str, subject: RuleSubject<'_>, node: Option<&NodeId>) -> bool {
+        self.user_is_owner()
+            || self.rights.as_ref().is_some_and(|rights| match OrderKind::from_name(kind) {
+                Some(kind) => rights.may_sign(kind, subject, node),
+                None => kind == LOGS && rights.may_read_logs(subject, node),
+            })
+    }
+
+    fn may_do_anything_on(&self, node: &NodeId) -> bool {
+        self.user_is_owner() || self.rights.as_ref().is_some_and(|rights| rights.has_rule_for(node))
+    }
+
+    /// Whether the user could give this order, and so may read its script and results.
+    pub(crate) fn may_give(&self, body: &Body, nodes: &[NodeId]) -> bool {
+        self.user_is_owner() || self.rights.as_ref().is_some_and(|rights| rights.find_missing(body, nodes).is_none())
     }
 
     fn time_ago(&self, then: &UnixTime) -> String {

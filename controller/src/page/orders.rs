@@ -78,6 +78,8 @@ pub(crate) struct OrderPage<'a> {
     two: bool,
     /// Whether the current user has signed it.
     has_signed: bool,
+    /// Whether the user could give this order.
+    may_give: bool,
     job: Option<JobFacts>,
     /// What a removal leaves on the machine: a heading and a list for its SSH keys and for its stacks.
     remains: Vec<(&'static str, String)>,
@@ -99,7 +101,7 @@ impl PasskeySigning {
             .drafting
             .as_ref()
             .filter(|drafting| drafting.page_kinds.contains(&kind) && kind.can_be_signed_by_passkey())?;
-        let owner = roster.owners.iter().find(|owner| owner.id == drafting.owner && owner.role == Role::Owner)?;
+        let owner = roster.owners.iter().find(|owner| owner.id == drafting.owner && owner.role != Role::Viewer)?;
         let passkey = |key: &OwnerKey| match key.key_use {
             KeyUse::OrderPasskey => {
                 let public = NodePublicKey::from_pem(&key.public_key_pem).ok()?;
@@ -189,11 +191,8 @@ impl<'a> OrderPage<'a> {
         names.sort_by_cached_key(|name| natural_sort_key(name));
         let mut outcomes: Vec<OutcomeRow> = line.outcomes_by_actor().map(outcome).collect();
         outcomes.sort_by_cached_key(|row| row.name.as_deref().map(natural_sort_key));
-        let words = if frame.user_is_owner() || !is_body_owner_only(read.body()) {
-            read.description_lines()
-        } else {
-            Vec::new()
-        };
+        let may_give = frame.may_give(read.body(), &read.head().nodes);
+        let words = if may_give || !is_body_owner_only(read.body()) { read.description_lines() } else { Vec::new() };
         let has_files = !read.body().files().is_empty();
         let form_link = match read.body() {
             // The link must not drop a member unnoticed.
@@ -224,9 +223,14 @@ impl<'a> OrderPage<'a> {
             page: page.and_then(|roster| roster.page_origin.as_ref()).map(ToString::to_string),
             two: roster.is_some_and(|roster| read.body().rule_under(&roster.policy) == Rule::TwoOwners),
             has_signed,
+            may_give,
             headlines: ScriptHeadlines::new(),
             frame,
         }
+    }
+
+    fn may_drop(&self) -> bool {
+        self.frame.user_is_owner() || self.frame.drafting.as_ref().is_some_and(|it| it.owner == self.order.owner)
     }
 
     /// If so, its own state must not pass for that of the rollout.
@@ -242,7 +246,7 @@ impl<'a> OrderPage<'a> {
     /// The link to the job's form for the nodes that its rollout left out, and their number in words.
     fn retry_link_and_node_count(&self) -> Option<(String, String)> {
         let (rollout, form) = (self.job.as_ref()?.rollout.as_ref()?, self.form_link.as_ref()?);
-        let RolloutRetry { nodes, first, then } = rollout.retry_plan().filter(|_| self.frame.user_is_owner())?;
+        let RolloutRetry { nodes, first, then } = rollout.retry_plan().filter(|_| self.may_give)?;
         let ids = nodes.iter().map(|node| node.node_id.as_str()).collect::<Vec<_>>().join(",");
         let (pause, stop_after) = (rollout.rules.pause_seconds.div_ceil(60), rollout.rules.stop_after);
         let waves = format!("&first={first}&then={then}&pause={pause}&stop-after={stop_after}");
@@ -255,7 +259,7 @@ impl<'a> OrderPage<'a> {
         let rollout = self.job.as_ref().and_then(|job| job.rollout.as_ref());
         self.form_link.is_none()
             && self.order.kind.can_retry()
-            && self.frame.user_is_owner()
+            && self.may_give
             && rollout.is_some_and(|all| all.retry_plan().is_some())
     }
 

@@ -5,7 +5,7 @@ use lucia_people::api::read_only::{ReadOnlyView, ReadScope};
 use lucia_people::api::sign_in::{PasskeyView, SessionView};
 use lucia_people::api::token::TokenView;
 use lucia_proto::base::text::escape;
-use lucia_proto::owners::owner::{KeyUse, Owner, OwnerKey, Role, verification_code};
+use lucia_proto::owners::owner::{KeyUse, Owner, OwnerKey, verification_code};
 use lucia_proto::owners::roster::Roster;
 use lucia_proto::pki::key::NodePublicKey;
 
@@ -28,6 +28,7 @@ pub(crate) struct OwnersPage<'a> {
 struct OwnerRow {
     name: String,
     role: &'static str,
+    rules: Vec<String>,
     keys: Vec<(&'static str, String)>,
     you: bool,
 }
@@ -49,10 +50,19 @@ impl<'a> OwnersPage<'a> {
         };
         let row = |owner: &Owner| OwnerRow {
             name: owner.name.to_string(),
-            role: match owner.role {
-                Role::Viewer => "viewer",
-                Role::Owner => "owner",
-            },
+            role: owner.role.as_str(),
+            rules: owner
+                .rules
+                .iter()
+                .map(|rule| {
+                    format!(
+                        "{} on {}, {}",
+                        rule.describe_permissions(),
+                        rule.describe_nodes(),
+                        rule.describe_end(frame.now)
+                    )
+                })
+                .collect(),
             keys: owner.keys.iter().map(key).collect(),
             you: frame.who.as_ref().is_some_and(|who| who.name == owner.name),
         };

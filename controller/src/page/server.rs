@@ -150,7 +150,7 @@ impl<'a> ServerPage<'a> {
         let (now, ServerFacts { view, why, events, certificate, agent }) = (frame.now, *facts);
         let line = &view.node;
         let (state, tone) = state_label_and_tone(line, now);
-        let drafts = frame.drafting.is_some();
+        let drafts = frame.drafting.is_some() && frame.user_is_owner();
         let instance_row = |instance_row: &'a Instance| {
             let keep = || {
                 let start = instance_row.start_id.clone()?;

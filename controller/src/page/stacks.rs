@@ -68,6 +68,11 @@ fn name_nodes(nodes: &[&NodeStacks]) -> String {
     super::filter::abbreviated_list(&names, NODES_NAMED)
 }
 
+fn may_change(frame: &PageContext, group: &StackGroup<'_>) -> bool {
+    let stack = lucia_proto::owners::rules::RuleSubject::One(group.status.name.as_str());
+    group.nodes.iter().all(|node| frame.allows("stack", stack, Some(&node.node_id)))
+}
+
 fn node_ids(group: &StackGroup<'_>) -> String {
     Vec::from_iter(group.nodes.iter().map(|node| node.node_id.as_str())).join(" ")
 }

@@ -226,7 +226,7 @@ fn render_order(state: DraftState, roster: &Roster) -> String {
 }
 
 /// The name of the only node.
-fn names() -> std::collections::BTreeMap<lucia_proto::base::ids::NodeId, lucia_proto::base::names::Hostname> {
+fn names() -> std::collections::BTreeMap<NodeId, lucia_proto::base::names::Hostname> {
     [(node_line().node_id, node_line().hostname)].into()
 }
 

@@ -101,7 +101,7 @@ impl Removals {
             return Ok(None);
         };
         let is_current = notice.verify(&trust.bundle, &self.verifier.fleet_id(), &key).is_ok();
-        let roster = trust.roster.map(|roster| roster.signed().clone());
+        let roster = trust.roster.map(|roster| roster.signed().with_rules(None));
         Ok(is_current.then(|| RemovalReply { bundle: trust.bundle.signed().clone(), roster, notice }))
     }
 

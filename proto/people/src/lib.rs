@@ -8,4 +8,6 @@
 
 pub mod api;
 pub mod diagnosis;
+pub mod key_secret;
+pub mod rights;
 pub mod text;

@@ -57,6 +57,9 @@ pub enum BadLabels {
 }
 
 impl Labels {
+    /// No labels.
+    pub const NONE: &'static Self = &Self(BTreeMap::new());
+
     /// Returns whether there are none, for serde's `skip_serializing_if`.
     #[must_use]
     pub fn is_unset(&self) -> bool {

@@ -216,6 +216,10 @@ pub const STACKS_PER_NODE_MAX: usize = 64;
 pub const DOWNLOAD_TIME_MAX: Duration = Duration::from_secs(30 * 60);
 /// A roster's signed payload, which must fit into one enrollment answer along with a full-size bundle.
 pub const ROSTER_PAYLOAD_MAX: usize = 12 * 1024;
+/// The rules of all people as JSON, which must fit into one heartbeat's reply along with a full-size roster.
+pub const RULES_MAX: usize = 32 * 1024;
+/// A roster with its rules, in base64.
+pub const SIGNED_ROSTER_MAX: usize = 60 * 1024;
 /// Owners and viewers per fleet: protects a node from an unbounded list.
 pub const OWNERS_MAX: usize = 32;
 /// Keys per owner: protects a node from an unbounded list.

@@ -51,7 +51,7 @@ pub struct AnswerPayload {
     /// The directory, if the fleet has one. On the wire: `ldapUri`, `ldapBaseDn`, `ldapBindDn`,
     /// `ldapBindPasswordSealed` and `ownerGroupDn`, all or none.
     pub directory: Option<DirectoryAccess>,
-    /// The roster, if the fleet has one.
+    /// The roster without its rules, if the fleet has one.
     pub roster: Option<SignedRoster>,
 }
 
@@ -257,7 +257,7 @@ impl SignedAnswer {
             return Err(AnswerError::Field { field });
         }
         let fleet = expected.root.sha256();
-        let roster = answer.roster.as_ref().map(|roster| roster.verify(&bundle, &fleet));
+        let roster = answer.roster.as_ref().map(|roster| roster.verify_even_without_rules(&bundle, &fleet));
         let roster = roster.transpose().map_err(AnswerError::Roster)?;
         let root = Root::from_pem(&answer.ca_pem).map_err(AnswerError::Root)?;
         if root != *expected.root {

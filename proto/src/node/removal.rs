@@ -111,7 +111,7 @@ impl RemovalNotice {
 pub struct RemovalReply {
     /// The current bundle, which lists the worker that signed the rest.
     pub bundle: SignedBundle,
-    /// The current roster, if the fleet has one.
+    /// The current roster without its rules, if the fleet has one.
     pub roster: Option<SignedRoster>,
     /// The notice.
     pub notice: SignedRemoval,

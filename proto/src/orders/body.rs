@@ -122,6 +122,8 @@ pub trait OrderBody: Serialize + DeserializeOwned {
     const ACTORS: &'static [Actor];
     /// Whether its signer can choose code that runs as root on a node. The rule of `exec` then limits it too.
     const GIVES_ROOT: bool;
+    /// The kind that a rule must allow for a permitted person to sign it. Without one, only owners can.
+    const PERMITTED_AS: Option<OrderKind> = None;
     /// Whether each order of it is a revocation, so that a policy has no rule for it.
     const ONLY_REVOKES: bool = false;
     /// How long a job may wait to start, unless its owner chooses otherwise.
@@ -160,6 +162,11 @@ pub trait OrderBody: Serialize + DeserializeOwned {
 
     /// Returns what its job works on. Jobs with the same subject run one after the other.
     fn job_subject(&self) -> Option<&str> {
+        None
+    }
+
+    /// Returns the subject by which a rule can allow it without allowing its whole kind.
+    fn rule_subject(&self) -> Option<String> {
         None
     }
 

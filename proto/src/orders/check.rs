@@ -9,13 +9,15 @@ use super::verified::VerifiedOrder;
 use super::{Body, OrderKind, passkey};
 use crate::base::digest::Digest;
 use crate::base::ids::NodeId;
+use crate::base::labels::Labels;
 use crate::base::limits::{ORDER_AHEAD, ORDER_SIGNATURES_MAX};
 use crate::base::names::Hostname;
 use crate::base::time::UnixTime;
 use crate::owners::freshness::WorkerTime;
-use crate::owners::owner::{KeyUse, OwnerId, Role};
+use crate::owners::owner::{KeyUse, Owner, OwnerId, Role};
 use crate::owners::policy::{OrderPolicy, Rule};
 use crate::owners::roster::VerifiedRoster;
+use crate::owners::rules::RuleNode;
 use crate::pki::key::Signature;
 
 /// The executor's state, against which an order is checked.
@@ -33,6 +35,8 @@ pub struct CheckContext<'a> {
     pub hostname: &'a Hostname,
     /// Other names that an order may use for it, because a rename reaches each executor at a different time.
     pub aliases: &'a [&'a Hostname],
+    /// The node's signed labels, if they are known. Only a node needs them.
+    pub labels: Option<&'a Labels>,
     /// The executor's roster.
     pub roster: &'a VerifiedRoster,
     /// The version of the executor's bundle.
@@ -69,7 +73,7 @@ impl Body {
 }
 
 impl SignedOrder {
-    /// Checks the order: kind and policy, fleet, name, roster, signatures, freshness, time, body, memory.
+    /// Checks the order: kind and policy, fleet, name, roster, signatures, freshness, time, body, rules, memory.
     ///
     /// # Errors
     /// The first check that fails; nothing of a refused order may be used.
@@ -152,7 +156,7 @@ impl SignedOrder {
     }
 
     /// Checks that an owner in the roster issued a revocation that covers this node, and returns the time. It only
-    /// takes access away, so it needs neither a worker time nor the newest roster, and may have any date.
+    /// takes access away, so it may have any date, and an owner's needs neither a worker time nor the newest roster.
     fn check_revocation(
         &self,
         head: &OrderHead,
@@ -167,6 +171,7 @@ impl SignedOrder {
             return Err(OrderRefusal::NotNamed(context.node.clone()));
         }
         self.check_signers(head, signers, context.roster)?;
+        check_rules(head, body, signers, context)?;
         let floor = context.memory.worker_time_lower_bound();
         Ok(context.time.map_or(floor, |time| time.now().max(floor)))
     }
@@ -188,7 +193,9 @@ impl SignedOrder {
         self.check_signers(head, signers, context.roster)?;
         let now = fresh_worker_time(context)?;
         check_validity_period(head, now)?;
-        Ok((self.verified_body(head)?, now))
+        let body = self.verified_body(head)?;
+        check_rules(head, &body, signers, context)?;
+        Ok((body, now))
     }
 
     /// Checks that as many owners in this roster signed the order as the policies require. This can change between
@@ -209,8 +216,7 @@ impl SignedOrder {
         self.check_signers(&head, &signers, roster)
     }
 
-    /// Checks that the named owner is among the signers, and that each signer is an owner in the roster with a valid
-    /// signature.
+    /// Checks that the issuer is among the signers, and that each signature is valid.
     fn check_signers(
         &self,
         head: &OrderHead,
@@ -235,8 +241,9 @@ impl SignedOrder {
         Ok(signers)
     }
 
-    /// Checks that one signature covers exactly this text and was made by an owner in the roster, with a key for this
-    /// form. A collector of signatures can check this before the order is sent.
+    /// Checks that one signature covers exactly this text and was made with a key for this form, by an owner or by
+    /// someone with a rule for such an order. It does not check that rule's nodes and end. A collector of signatures can
+    /// check this before the order is sent.
     ///
     /// # Errors
     /// The reason the signature is refused.
@@ -248,8 +255,16 @@ impl SignedOrder {
     ) -> Result<(), OrderRefusal> {
         let owner = roster.owner(&signature.owner);
         let owner = owner.ok_or_else(|| OrderRefusal::OwnerUnknown(signature.owner.clone()))?;
-        if owner.role < Role::Owner {
-            return Err(OrderRefusal::NotAnOwner(owner.name.clone()));
+        match owner.role {
+            Role::Viewer if roster.lacks_rules() => {
+                return Err(OrderRefusal::RosterBehind { local: 0, current: roster.version() });
+            }
+            Role::Viewer => return Err(OrderRefusal::NotAnOwner(owner.name.clone())),
+            Role::Permitted => {
+                let body = Body::parse(kind, &self.body).map_err(OrderRefusal::Malformed)?;
+                check_permitted(owner, &body, RuleNode::Any, UnixTime::EPOCH)?;
+            }
+            Role::Owner => {}
         }
         let key = |key_use| {
             let key = roster.key_for_use(&owner.id, &signature.key, key_use);
@@ -295,6 +310,36 @@ fn check_policy(kind: OrderKind, signers: &[OwnerId], actor: Actor, rule: Rule) 
         Rule::TwoOwners if signers.len() < 2 => Err(OrderRefusal::SecondOwnerNeeded(kind)),
         Rule::TwoOwners | Rule::Allow => Ok(()),
     }
+}
+
+fn check_permitted(signer: &Owner, body: &Body, node: RuleNode<'_>, now: UnixTime) -> Result<(), OrderRefusal> {
+    let refusal = |missing| OrderRefusal::NotPermitted { signer: signer.name.clone(), missing };
+    body.missing_permission(signer, node, now).map(refusal).map_or(Ok(()), Err)
+}
+
+/// Checks the rules of the issuer and, where a policy asks for two signers, of the other one. That takes the newest
+/// roster, so a controller can hide for at most a day that a right was withdrawn.
+fn check_rules(
+    head: &OrderHead,
+    body: &Body,
+    signers: &[OwnerId],
+    context: &CheckContext<'_>,
+) -> Result<(), OrderRefusal> {
+    let needs_two = body.rule_under(context.policy).max(body.rule_under(context.roster.policy())) == Rule::TwoOwners;
+    let counted = signers.iter().filter(|id| needs_two || **id == head.owner);
+    let node = match context.actor {
+        Actor::Node => RuleNode::One(context.hostname, context.labels.unwrap_or(Labels::NONE)),
+        // Each node decides for itself.
+        Actor::Worker | Actor::Controller => RuleNode::Any,
+    };
+    for signer in counted.filter_map(|id| context.roster.owner(id)).filter(|signer| signer.role != Role::Owner) {
+        let labels_could_help = context.actor == Actor::Node
+            && context.labels.is_none()
+            && signer.rules.iter().any(|rule| !rule.labels.is_unset());
+        check_permitted(signer, body, node, fresh_worker_time(context)?)
+            .map_err(|refusal| if labels_could_help { OrderRefusal::NoFreshness } else { refusal })?;
+    }
+    Ok(())
 }
 
 /// Returns the worker time, at least the memory's floor, if the bundle and roster are as new as the worker reported

@@ -29,6 +29,7 @@ mod kinds;
 mod memory;
 mod passkey;
 mod refusal;
+mod rights;
 mod runs;
 mod signed;
 #[cfg(test)]
@@ -77,6 +78,7 @@ pub use kinds::updates::{InstallUpdates, RebootRule, UpdateScope};
 pub use memory::{Order, OrderMemory};
 pub use passkey::{Assertion, AssertionError, order_challenge as passkey_challenge, verify_assertion};
 pub use refusal::{OrderCode, OrderRefusal};
+pub use rights::{amounts_to_root, may_read_logs, may_sign};
 pub use runs::Schedule;
 pub use signed::{Draft, DraftError, OrderSignature, ParsedDraft, SignedOrder};
 pub use verified::VerifiedOrder;
@@ -126,6 +128,12 @@ macro_rules! orders {
             #[must_use]
             pub const fn gives_root(self) -> bool {
                 match self { $(Self::$name => <$body>::GIVES_ROOT,)* }
+            }
+
+            /// See [`OrderBody::PERMITTED_AS`].
+            #[must_use]
+            pub const fn permitted_as(self) -> Option<Self> {
+                match self { $(Self::$name => <$body>::PERMITTED_AS,)* }
             }
 
             /// Returns the kinds that a policy can restrict. See [`OrderBody::ONLY_REVOKES`].
@@ -248,6 +256,12 @@ macro_rules! orders {
                 // The cheap test is first, because a grant's change has to hash its key.
                 self.is_revocation()
                     && self.state_change().is_some_and(|change| change.action == state::StateAction::Revoke { whole_fleet: true })
+            }
+
+            /// See [`OrderBody::rule_subject`].
+            #[must_use]
+            pub fn rule_subject(&self) -> Option<String> {
+                match self { $(Self::$name(body) => body.rule_subject(),)* }
             }
 
             fn check_before_signing(&self) -> Result<(), MisleadingText> {

@@ -64,6 +64,10 @@ codes! {
         "if its signer was removed, run luciactl keys review; a new owner must apply (luciactl login), be approved, and sign again";
     /// A signer is only a viewer.
     NotAnOwner = "not_an_owner", "have an owner sign it; viewers cannot sign orders";
+    /// No rule lets a signer give this order on this node.
+    NotPermitted = "not_permitted",
+        "luciactl account owners shows the signer's rules; have an owner give the order, or add a rule on the site's \
+         host with lucia-enrollment-worker owner allow";
     /// The signing key is not one of that owner's keys for this use.
     KeyUnknown = "key_unknown", "sign with one of your keys in the roster; luciactl account owners lists them";
     /// Orders of this kind cannot be signed on the page.
@@ -175,6 +179,14 @@ pub enum OrderRefusal {
     /// See [`OrderCode::NotAnOwner`].
     #[error("{0} is a viewer")]
     NotAnOwner(OwnerName),
+    /// See [`OrderCode::NotPermitted`].
+    #[error("{signer} has no rule that allows {missing} here")]
+    NotPermitted {
+        /// The permitted person.
+        signer: OwnerName,
+        /// The permission that they lack.
+        missing: String,
+    },
     /// See [`OrderCode::KeyUnknown`].
     #[error("the signing key is not one of {0}'s keys for orders")]
     KeyUnknown(OwnerName),
@@ -294,6 +306,7 @@ impl OrderRefusal {
             Self::NotNamed(_) => OrderCode::NotNamed,
             Self::OwnerUnknown(_) => OrderCode::OwnerUnknown,
             Self::NotAnOwner(_) => OrderCode::NotAnOwner,
+            Self::NotPermitted { .. } => OrderCode::NotPermitted,
             Self::KeyUnknown(_) => OrderCode::KeyUnknown,
             Self::PageNotAllowed(_) => OrderCode::PageNotAllowed,
             Self::SignatureInvalid(_) | Self::Assertion { .. } => OrderCode::SignatureInvalid,

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::id::OrderId;
 use super::refusal::OrderCode;
+use super::rights::may_sign;
 use super::signed::OrderSignature;
 use super::state::{DatedChange, StateSubject};
 use crate::base::bounded::{KeyLabel, List, Text};
@@ -18,6 +19,7 @@ use crate::base::order_kind::OrderKind;
 use crate::base::time::UnixTime;
 use crate::owners::owner::{KeyUse, OwnerId, Role};
 use crate::owners::roster::VerifiedRoster;
+use crate::owners::rules::{RuleNode, RuleSubject};
 use crate::pki::key::Fingerprint;
 use crate::stacks::status::StackStatus;
 
@@ -45,17 +47,26 @@ pub struct OrderSigner {
 }
 
 impl OrderSigner {
-    /// Checks that this owner may still sign orders with this key.
+    /// Checks that this person may still sign some orders with this key.
     ///
     /// # Errors
     /// The code with which an executor would refuse their order.
     pub fn check_authorized(&self, roster: &VerifiedRoster) -> Result<(), OrderCode> {
         let owner = roster.owner(&self.owner).ok_or(OrderCode::OwnerUnknown)?;
-        if owner.role < Role::Owner {
+        if owner.role == Role::Viewer {
             return Err(OrderCode::NotAnOwner);
         }
         let has = |key_use| roster.key_for_use(&self.owner, &self.key, key_use).is_some();
         (has(KeyUse::OwnerKey) || has(KeyUse::OrderPasskey)).then_some(()).ok_or(OrderCode::KeyUnknown)
+    }
+
+    /// Returns whether this person could still sign an order of this kind for some node, with this key.
+    #[must_use]
+    pub fn may_still_sign(&self, kind: OrderKind, roster: &VerifiedRoster, now: UnixTime) -> bool {
+        self.check_authorized(roster).is_ok()
+            && roster
+                .owner(&self.owner)
+                .is_some_and(|person| may_sign(person, kind, RuleSubject::Any, RuleNode::Any, now))
     }
 }
 

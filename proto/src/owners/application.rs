@@ -160,7 +160,7 @@ impl Application {
             return Err(ApplicationError::LongCredentialId);
         }
         let roster = roster.ok_or(ApplicationError::NoOwner)?;
-        let owner = roster.owner(&part.owner).filter(|owner| owner.name == self.name && owner.role == Role::Owner);
+        let owner = roster.owner(&part.owner).filter(|owner| owner.name == self.name && owner.role != Role::Viewer);
         let owner = owner.ok_or(ApplicationError::NoOwner)?;
         let by =
             roster.key_for_use(&owner.id, &part.confirmed_by, KeyUse::OwnerKey).ok_or(ApplicationError::NoOwner)?;

@@ -41,11 +41,11 @@ impl SignedEncryptionKey {
         Ok(Self { key, owner_key: owner_key.public().fingerprint(), signature })
     }
 
-    /// Returns the owner who signed it and the key, unless the signer is not an owner in the roster.
+    /// Returns the owner who signed it and the key, unless the signer is a viewer or not in the roster.
     #[must_use]
     pub fn verify<'a>(&self, roster: &'a VerifiedRoster) -> Option<(&'a Owner, Recipient)> {
         let (owner, signer) = roster.find_owner_key(&self.owner_key)?;
-        (owner.role == Role::Owner && self.is_signed_by(signer, &roster.roster().fleet))
+        (owner.role != Role::Viewer && self.is_signed_by(signer, &roster.roster().fleet))
             .then(|| (owner, Recipient(self.key.0.clone())))
     }
 

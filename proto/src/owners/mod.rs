@@ -9,4 +9,5 @@ pub mod owner_proof;
 pub mod page_kinds;
 pub mod policy;
 pub mod roster;
+pub mod rules;
 pub mod schedules;

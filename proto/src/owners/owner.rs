@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::base::limits::{CREDENTIAL_ID_MAX, ROSTER_CREDENTIAL_ID_MAX};
 use crate::base::names::{DnsName, is_identifier, strip_canonical_port};
 use crate::checked_text;
+use crate::owners::rules::AccessRule;
 use crate::pki::key::{Fingerprint, NodePublicKey, VerificationCode};
 use crate::pki::signed::{from_non_empty_base64, to_base64};
 
@@ -70,10 +71,30 @@ pub fn verification_code(key: &NodePublicKey) -> VerificationCode {
 #[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum Role {
-    /// May view everything.
+    /// May view the fleet, without logs, scripts or their output.
     Viewer,
-    /// May also issue orders.
+    /// May also do what their rules allow.
+    Permitted,
+    /// May read everything, and sign any order.
     Owner,
+}
+
+impl Role {
+    /// Returns its name.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Viewer => "viewer",
+            Self::Permitted => "permitted",
+            Self::Owner => "owner",
+        }
+    }
+
+    /// Returns it as the roster's payload and the ledger have it, where only rules tell a permitted person from a viewer.
+    #[must_use]
+    pub const fn without_rules(self) -> Self {
+        if matches!(self, Self::Owner) { self } else { Self::Viewer }
+    }
 }
 
 /// What a key is used for. Each key has exactly one use.
@@ -146,6 +167,9 @@ pub struct Owner {
     pub role: Role,
     /// Their keys, 1 to 8.
     pub keys: Vec<OwnerKey>,
+    /// What a permitted person may do.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub rules: Vec<AccessRule>,
 }
 
 #[cfg(test)]

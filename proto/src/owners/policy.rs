@@ -17,12 +17,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
+use crate::base::digest::Digest;
 use crate::base::order_kind::{LaterKind, OrderKind};
 
 /// The key of the rule for unlisted kinds.
 const DEFAULT: &str = "default";
 /// The start of a key that exempts a kind from the rule of `exec`.
 pub const ROOT_THROUGH: &str = "root-through-";
+/// The start of the key that has the hash of the roster's rules.
+const RULES_KEY: &str = "rules-";
 
 /// The policy rule for one kind of order, from the least to the most strict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -135,6 +138,19 @@ impl OrderPolicy {
         self.default
     }
 
+    /// Returns it with the key that stands for these rules; see [`super::roster`].
+    pub(super) fn with_rules_key(mut self, rules: &[u8]) -> Self {
+        self.later.extend(rules_key(rules).map(|key| (key, Rule::Forbid)));
+        self
+    }
+
+    /// Removes the key that stands for the roster's rules. If there was one, returns whether it stands for `rules`.
+    pub(super) fn take_rules_key(&mut self, rules: &[u8]) -> Option<bool> {
+        let key = self.later.keys().find(|key| key.as_str().starts_with(RULES_KEY)).cloned()?;
+        self.later.remove(&key);
+        Some(Some(key) == rules_key(rules))
+    }
+
     /// Returns the listed kinds that this version does not know.
     pub fn unknown_kinds(&self) -> impl Iterator<Item = &LaterKind> {
         self.later.keys()
@@ -163,6 +179,11 @@ impl OrderPolicy {
     pub fn stricter_rule(&self, other: &Self, kind: OrderKind) -> Rule {
         self.effective_rule(kind).max(other.effective_rule(kind))
     }
+}
+
+/// A kind's name has room for 224 bits of the hash.
+fn rules_key(rules: &[u8]) -> Option<LaterKind> {
+    format!("{RULES_KEY}{:.56}", Digest::of(rules).to_string()).parse().ok()
 }
 
 /// Says in one line how one owner can become root under these rules.

@@ -3,30 +3,38 @@
 //! Owners are managed on the worker. The roster is sent as `{payload, signature}`; a worker key in the bundle signs
 //! `lucia-roster-v1\n` and the payload. Its version only increases while the signing key remains a worker key. One
 //! invalid entry invalidates the roster.
+//!
+//! People's rules travel beside the payload, as `rules`, and the payload has their hash as a key of its policy. An agent
+//! of version 0.4 refuses a payload with a new member, but reads that key as a kind that it does not know. It gets the
+//! roster without `rules`, and sees viewers.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::bytes::Base64;
 use crate::base::digest::Digest;
 use crate::base::json::{self, JsonError};
-use crate::base::limits::{JSON_DEPTH_MAX, OWNER_KEYS_MAX, OWNERS_MAX, ROSTER_PAYLOAD_MAX};
+use crate::base::limits::{
+    JSON_DEPTH_MAX, OWNER_KEYS_MAX, OWNERS_MAX, ROSTER_PAYLOAD_MAX, RULES_MAX, SIGNATURE_DER_MAX, SIGNED_PAYLOAD_MAX,
+};
 use crate::base::order_kind::OrderKind;
 use crate::base::time::UnixTime;
 use crate::owners::owner::{CredentialId, KeyUse, Owner, OwnerId, OwnerName, PageOrigin, Role};
 use crate::owners::page_kinds::PageKinds;
 use crate::owners::policy::{self, OrderPolicy};
+use crate::owners::rules::AccessRule;
 use crate::pki::bundle::VerifiedBundle;
 use crate::pki::key::{Fingerprint, KeyError, NodePublicKey, PrivateKey};
 use crate::pki::passkey_key::PasskeyKey;
 use crate::pki::rollback::{self, RollbackError, SignedBy};
 pub use crate::pki::rollback::{HighWaterMark as TakenRoster, VersionMark as RosterMark};
-use crate::pki::signed::{SignedPayload, signed_kind};
+use crate::pki::signed::{SignedPayload, from_base64, to_base64};
 
 /// First line of the signed text, for domain separation.
 const TAG: &[u8] = b"lucia-roster-v1\n";
 
-/// What the worker signs, as JSON.
+/// What the worker signs.
 #[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
@@ -58,6 +66,12 @@ pub enum RosterError {
     /// A worker signed the payload, but it is not a roster.
     #[error("the roster's payload is malformed")]
     Json(#[source] JsonError),
+    /// Its rules are missing, or are not those that the worker signed.
+    #[error("the roster's rules are missing or were changed")]
+    Rules,
+    /// Its rules would not fit into a heartbeat's reply.
+    #[error("the rules would be {0} bytes, but nodes accept at most {RULES_MAX}")]
+    RulesTooLong(usize),
     /// Version 0 means no roster.
     #[error("the roster has version 0")]
     Version,
@@ -128,31 +142,136 @@ pub enum RosterError {
     },
 }
 
-signed_kind! {
-    /// An unverified roster, as sent and stored.
-    SignedRoster
+/// The rules of all people, as JSON by their id.
+pub type RulesText = Base64<RULES_MAX>;
+
+/// An unverified roster, as sent and stored.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "SignedRosterWire", into = "SignedRosterWire")]
+pub struct SignedRoster {
+    signed: SignedPayload,
+    rules: Option<RulesText>,
+}
+
+#[serde_with::skip_serializing_none]
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct SignedRosterWire {
+    #[serde(serialize_with = "to_base64", deserialize_with = "from_base64::<SIGNED_PAYLOAD_MAX, _>")]
+    payload: Vec<u8>,
+    #[serde(serialize_with = "to_base64", deserialize_with = "from_base64::<SIGNATURE_DER_MAX, _>")]
+    signature: Vec<u8>,
+    rules: Option<RulesText>,
+}
+
+impl From<SignedRosterWire> for SignedRoster {
+    fn from(SignedRosterWire { payload, signature, rules }: SignedRosterWire) -> Self {
+        Self::from_parts(payload, signature).with_rules(rules)
+    }
+}
+
+impl From<SignedRoster> for SignedRosterWire {
+    fn from(SignedRoster { signed, rules }: SignedRoster) -> Self {
+        Self { payload: signed.payload().to_vec(), signature: signed.signature().to_vec(), rules }
+    }
 }
 
 impl SignedRoster {
+    /// Assembles one that was signed elsewhere.
+    #[must_use]
+    pub fn from_parts(payload: Vec<u8>, signature: Vec<u8>) -> Self {
+        Self { signed: SignedPayload::new(payload, signature), rules: None }
+    }
+
+    /// Payload and signature.
+    #[must_use]
+    pub const fn parts(&self) -> &SignedPayload {
+        &self.signed
+    }
+
+    /// Returns the rules that came with it.
+    #[must_use]
+    pub const fn rules(&self) -> Option<&RulesText> {
+        self.rules.as_ref()
+    }
+
+    /// Returns it with these rules, or without any. The signature stays valid.
+    #[must_use]
+    pub fn with_rules(&self, rules: Option<RulesText>) -> Self {
+        Self { signed: self.signed.clone(), rules }
+    }
+
     /// Signs a roster with a worker's key. The entries are only validated by [`SignedRoster::verify`].
     ///
     /// # Errors
-    /// The roster cannot be written as JSON.
+    /// Its rules are too long, or it cannot be written as JSON.
     pub fn sign(roster: &Roster, worker_key: &PrivateKey) -> Result<Self, RosterError> {
-        let payload = json::to_string(roster).map_err(RosterError::Json)?.into_bytes();
-        Ok(Self(SignedPayload::sign(TAG, payload, worker_key)))
+        let (mut roster, mut by_person, mut rules) = (roster.clone(), BTreeMap::new(), None);
+        for person in &mut roster.owners {
+            person.role = person.role.without_rules();
+            if !person.rules.is_empty() {
+                by_person.insert(person.id.clone(), std::mem::take(&mut person.rules));
+            }
+        }
+        if !by_person.is_empty() {
+            let text = json::to_string(&by_person).map_err(RosterError::Json)?.into_bytes();
+            if text.len() > RULES_MAX {
+                return Err(RosterError::RulesTooLong(text.len()));
+            }
+            (roster.policy, rules) = (roster.policy.with_rules_key(&text), Some(RulesText::truncated(&text)));
+        }
+        let payload = json::to_string(&roster).map_err(RosterError::Json)?.into_bytes();
+        Ok(Self { signed: SignedPayload::sign(TAG, payload, worker_key), rules })
     }
 
-    /// Checks signature, fleet, version and every owner and key.
+    /// Returns the contents without checking the signature, for display.
+    ///
+    /// # Errors
+    /// It is malformed.
+    pub fn unverified_roster(&self) -> Result<Roster, RosterError> {
+        self.parse().map(|(roster, _)| roster)
+    }
+
+    /// Returns the contents and, if the payload names rules, whether they came with it.
+    fn parse(&self) -> Result<(Roster, Option<bool>), RosterError> {
+        let mut roster: Roster =
+            json::from_slice(self.signed.payload(), ROSTER_PAYLOAD_MAX, JSON_DEPTH_MAX).map_err(RosterError::Json)?;
+        let text = self.rules.as_deref().unwrap_or_default();
+        let has_its_rules = roster.policy.take_rules_key(text);
+        if has_its_rules == Some(true) {
+            let mut by_person: BTreeMap<OwnerId, Vec<AccessRule>> =
+                json::from_slice(text, RULES_MAX, JSON_DEPTH_MAX).map_err(RosterError::Json)?;
+            for person in roster.owners.iter_mut().filter(|person| person.role != Role::Owner) {
+                if let Some(rules) = by_person.remove(&person.id) {
+                    (person.role, person.rules) = (Role::Permitted, rules);
+                }
+            }
+        }
+        Ok((roster, has_its_rules))
+    }
+
+    /// Checks signature, fleet, version, rules, and every owner and key.
     ///
     /// # Errors
     /// The first rule that is broken; one bad entry invalidates the roster.
     pub fn verify(&self, bundle: &VerifiedBundle, fleet: &Digest) -> Result<VerifiedRoster, RosterError> {
-        let payload = self.0.payload();
-        let signer = self.0.find_signer(TAG, bundle.worker_keys()).ok_or(RosterError::Signature)?;
+        let roster = self.verify_even_without_rules(bundle, fleet)?;
+        if roster.lacks_rules { Err(RosterError::Rules) } else { Ok(roster) }
+    }
+
+    /// Like [`Self::verify`], for a node. It must learn of a removed owner even if the rules are withheld, and it gets its
+    /// first roster without them.
+    ///
+    /// # Errors
+    /// As [`Self::verify`].
+    pub fn verify_even_without_rules(
+        &self,
+        bundle: &VerifiedBundle,
+        fleet: &Digest,
+    ) -> Result<VerifiedRoster, RosterError> {
+        let signer = self.signed.find_signer(TAG, bundle.worker_keys()).ok_or(RosterError::Signature)?;
         let by = SignedBy::new(signer, bundle);
-        let roster: Roster =
-            json::from_slice(payload, ROSTER_PAYLOAD_MAX, JSON_DEPTH_MAX).map_err(RosterError::Json)?;
+        let (roster, has_its_rules) = self.parse()?;
         if roster.version == 0 {
             return Err(RosterError::Version);
         }
@@ -192,7 +311,8 @@ impl SignedRoster {
         let credentials =
             roster.owners.iter().flat_map(|owner| &owner.keys).filter_map(|key| key.credential_id.as_ref());
         check_unique("credential", credentials.map(CredentialId::as_bytes))?;
-        Ok(VerifiedRoster { signed: self.clone(), roster, keys, by })
+        let signed = self.with_rules(self.rules.clone().filter(|_| has_its_rules == Some(true)));
+        Ok(VerifiedRoster { signed, roster, keys, by, lacks_rules: has_its_rules == Some(false) })
     }
 }
 
@@ -223,6 +343,7 @@ pub struct VerifiedRoster {
     roster: Roster,
     keys: Vec<RosterKey>,
     by: SignedBy,
+    lacks_rules: bool,
 }
 
 impl VerifiedRoster {
@@ -236,6 +357,12 @@ impl VerifiedRoster {
     #[must_use]
     pub fn signed(&self) -> &SignedRoster {
         &self.signed
+    }
+
+    /// Returns whether it has rules that did not come with it, so that a viewer may really be a permitted person.
+    #[must_use]
+    pub const fn lacks_rules(&self) -> bool {
+        self.lacks_rules
     }
 
     /// Its version.
@@ -253,7 +380,7 @@ impl VerifiedRoster {
     /// Returns the mark that identifies this roster.
     #[must_use]
     pub fn version_mark(&self) -> RosterMark {
-        RosterMark { version: self.roster.version, sha256: Digest::of(self.signed.0.payload()) }
+        RosterMark { version: self.roster.version, sha256: Digest::of(self.signed.parts().payload()) }
     }
 
     /// Returns the record that a receiver stores to prevent rollback, even once this roster can no longer be trusted.
@@ -306,7 +433,7 @@ impl VerifiedRoster {
         self.roster.page_origin.as_ref().filter(|_| self.roster.page_kinds.contains(&kind))
     }
 
-    /// Returns whether any member may issue orders.
+    /// Returns whether any member is an owner.
     #[must_use]
     pub fn has_member_with_owner_role(&self) -> bool {
         self.roster.owners.iter().any(|owner| owner.role == Role::Owner)

@@ -334,6 +334,7 @@ impl fmt::Debug for NodePublicKey {
 }
 
 /// A P-256 private key. Its Debug output shows only the fingerprint, so it never reaches a log.
+#[derive(Clone)]
 pub struct PrivateKey {
     secret: p256::ecdsa::SigningKey,
     public: NodePublicKey,

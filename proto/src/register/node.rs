@@ -127,6 +127,12 @@ impl AccessState {
 }
 
 impl RegisteredNode {
+    /// Returns what a rule is compared with.
+    #[must_use]
+    pub fn as_rule_node(&self) -> crate::owners::rules::RuleNode<'_> {
+        crate::owners::rules::RuleNode::One(&self.hostname, self.labels.as_ref().unwrap_or(Labels::NONE))
+    }
+
     /// Returns whether it is one of the schedule's nodes now.
     #[must_use]
     pub fn is_covered_by(&self, schedule: Schedule<'_>) -> bool {

@@ -30,7 +30,7 @@ pub use clock::ManualClock;
 pub use hostile::{hostile_answers, hostile_leaves, verify_leaf};
 pub use hostile_csr::{HostileInput, hostile_csrs};
 pub use hostile_orders::{HostileOrder, hostile_orders};
-pub use orders::{OrderWorld, TestOwner, assertion, grant_key, revoke_key, ssh_key};
+pub use orders::{OrderWorld, TestOwner, assertion, grant_key, revoke_key, rule, ssh_key};
 pub use register::TestRegister;
 pub use saved::{saved_forms, untidy_forms};
 pub use spec::{CertificateSpec, CsrSpec};

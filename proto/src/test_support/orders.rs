@@ -50,6 +50,7 @@ impl TestOwner {
             id: self.id.clone(),
             name: self.name.parse().unwrap_or_else(|_| unreachable!("a name of a test")),
             role,
+            rules: Vec::new(),
             keys: vec![
                 OwnerKey { key_use: KeyUse::OwnerKey, public_key_pem: pem(&self.key), credential_id: None },
                 OwnerKey {
@@ -120,6 +121,18 @@ pub fn revoke_key(account: Option<&str>, number: u16) -> SshKeyOrder {
     SshKeyOrder::Revoke(RevokeKey { account: account.map(OrderSample::text), fingerprint, whole_fleet: true })
 }
 
+/// Returns a rule without an end. `nodes` is a pattern or a label.
+#[must_use]
+pub fn rule(permissions: &str, nodes: &str) -> crate::owners::rules::AccessRule {
+    let (nodes, labels) = if nodes.contains('=') { (None, nodes) } else { (Some(OrderSample::text(nodes)), "") };
+    crate::owners::rules::AccessRule {
+        allow: permissions.split(',').map(OrderSample::text).collect(),
+        nodes: nodes.into_iter().collect(),
+        labels: OrderSample::text(labels),
+        until: None,
+    }
+}
+
 /// A fleet with owners, and one target node.
 #[derive(Debug)]
 pub struct OrderWorld {
@@ -145,6 +158,8 @@ pub struct OrderWorld {
     pub node: TestNode,
     /// A node that they are not for.
     pub other: TestNode,
+    /// The target node's labels, if it knows them.
+    pub labels: Option<crate::base::labels::Labels>,
     /// The target node's policy.
     pub policy: OrderPolicy,
     /// The order memory: empty, and an hour old.
@@ -184,6 +199,7 @@ impl OrderWorld {
             roster,
             node: TestNode::new(7),
             other: TestNode::new(8),
+            labels: Some(Default::default()),
             policy: OrderPolicy::allow_all(),
             memory: OrderMemory::starting_at(now.minus(std::time::Duration::from_secs(3600))),
             time: Some(WorkerTime::from_worker_clock(now, 3, 5)),
@@ -207,6 +223,14 @@ impl OrderWorld {
         roster.version += 1;
         change(&mut roster);
         self.roster = Self::sign_and_verify_roster(&self.ca, &self.bundle, &roster);
+    }
+
+    /// Moves to a roster in which Victor has these rules.
+    pub fn permit_victor(&mut self, rules: &[crate::owners::rules::AccessRule]) {
+        let id = self.victor.id.clone();
+        self.change_roster(|roster| {
+            roster.owners.iter_mut().filter(|person| person.id == id).for_each(|person| person.rules = rules.to_vec());
+        });
     }
 
     /// Returns a valid body of this kind for the node.
@@ -284,6 +308,7 @@ impl OrderWorld {
             node: &self.node.node_id,
             hostname: &self.node.hostname,
             aliases: &[],
+            labels: self.labels.as_ref(),
             roster: &self.roster,
             bundle_version: self.bundle.bundle().version,
             time: self.time,

@@ -137,7 +137,12 @@ schemas! {
         "type": "string", "description": "Something that happened or was done. A closed list.",
         "enum": AuditAction::ALL.iter().map(|act| act.audit_name()).collect::<Vec<_>>(),
     }),
-    SignedRoster => described_subschema::<SignedPayload>(generator, "The roster, signed by a worker listed in the bundle."),
+    SignedRoster => {
+        let mut schema = signed_payload_schema("The roster, signed by a worker listed in the bundle.", SIGNED_PAYLOAD_MAX);
+        let about = json!("People's rules as JSON. The payload's policy has the start of their SHA-256 in a key.");
+        schema["properties"]["rules"] = with_keyword(base64(crate::base::limits::RULES_MAX), "description", about);
+        schema
+    },
     SignedFreshness => described_subschema::<SignedPayload>(generator, "The worker time, signed by a worker listed in the bundle."),
     SignedBundle => described_subschema::<SignedPayload>(generator, "The bundle, signed by the fleet's root."),
     HardwareInventory => described_subschema::<InventoryFields>(generator, "The hardware that a machine reports."),

@@ -9,6 +9,7 @@ mod alerts;
 pub mod failover;
 mod join_token;
 mod logs;
+mod permissions;
 mod provisioning;
 mod restart;
 pub mod restore;
@@ -56,6 +57,7 @@ pub const SCENES: &[Scene] = &[
     Scene::new("agent-update", "Update an agent, and see a bad release rolled back", Stage::Quickstart(agent_update::play)),
     Scene::new("alerts", "Follow a new address in DNS, and get an alert when a server stops", Stage::Quickstart(alerts::play)),
     Scene::new("stacks", "Deploy a Compose stack, and see a broken image rolled back", Stage::Quickstart(stacks::play)),
+    Scene::new("permissions", "Let a colleague restart a service, and CI deploy one stack and nothing else", Stage::Quickstart(permissions::play)),
     Scene::new("join-token", "Boot a server that joins by itself, with cloud-init and a token", Stage::Quickstart(join_token::play)),
     Scene::new("provisioning", "Boot servers from one image, which join and get Choria credentials", Stage::Quickstart(provisioning::play)),
     Scene::new("schedule", "Sign a patch schedule, and see its second run stop at a broken service", Stage::Quickstart(schedule::play)),

@@ -1,6 +1,7 @@
 //! `owner`: manages who may sign orders, which requires a shell on this host.
 
 use std::fmt::Write as _;
+use std::path::Path;
 
 use clap::{Subcommand, ValueEnum};
 use lucia_daemon::clock::now;
@@ -11,19 +12,24 @@ use lucia_proto::base::limits::OWNER_KEYS_MAX;
 use lucia_proto::base::text::escape;
 use lucia_proto::owners::owner::{KeyUse, Owner, OwnerName, Role};
 use lucia_proto::owners::roster::VerifiedRoster;
+use lucia_proto::owners::rules::AccessRule;
+use lucia_proto::pki::controller_url::ControllerUrl;
 use lucia_proto::pki::key::{Fingerprint, VerificationCode};
 use nix::sys::signal::SigSet;
 
+use super::rules::{self, KINDS_HELP, RuleLimits, RuleNodes};
 use crate::command::console::{
     Output, VerbResult, parse_argument, parse_fingerprint, print, print_report, prompt_line,
 };
-use crate::command::members::{find_key, owner_rows, owners_table, role_name};
+use crate::command::members::{find_key, find_person, owner_rows, owners_table};
 use crate::command::state::{edit_roster, open_ledger, read_roster};
+use crate::command::user::load_and_drop_root;
 use crate::config::Config;
 use crate::error_chain;
 use crate::owners::RosterEdit;
 use crate::owners::applications::{Applicant, Applications, conflicting_owner, read_applications};
 use crate::owners::roster;
+use crate::site::services::controller_urls;
 use crate::state_dir::StateDir;
 
 /// What is left to do after a signer was removed.
@@ -52,13 +58,58 @@ pub(super) enum OwnerVerb {
         /// Add the key to this existing person, for example for a second computer.
         #[arg(long = "for", value_name = "NAME", conflicts_with = "role")]
         further: Option<String>,
+        #[arg(long, value_name = "KINDS", help = KINDS_HELP, conflicts_with_all = ["role", "further"])]
+        allow: Option<String>,
+        #[command(flatten)]
+        limits: RuleLimits,
+    },
+    /// Add a rule that lets a person who is not an owner do some things on some nodes.
+    #[command(
+        after_help = "Examples:\n  lucia-enrollment-worker owner allow ci stack:shop --label env=prod --expires 90d\n  \
+        lucia-enrollment-worker owner allow oncall script:clear-cache,restart --nodes 'web-*'"
+    )]
+    Allow {
+        /// Their name in the roster.
+        name: String,
+        #[arg(help = KINDS_HELP)]
+        kinds: String,
+        #[command(flatten)]
+        limits: RuleLimits,
+    },
+    /// Take back what a person's rules allow. Without options, all of it.
+    #[command(after_help = "Examples:\n  lucia-enrollment-worker owner withdraw oncall restart\n  \
+        lucia-enrollment-worker owner withdraw ci --label env=prod\n\
+        --nodes and --label choose the rules that were made with exactly those.")]
+    Withdraw {
+        /// Their name in the roster.
+        name: String,
+        /// Only these kinds, separated by commas.
+        kinds: Option<String>,
+        #[command(flatten)]
+        nodes: RuleNodes,
+    },
+    /// Create a key with a rule for CI or another program, and print it.
+    #[command(
+        after_help = "Example:\n  lucia-enrollment-worker owner create-key ci --allow stack:shop --label env=prod --expires 90d\n\
+        luciactl takes the key from the variable LUCIACTL_KEY, or with --key-file."
+    )]
+    CreateKey {
+        /// Its name in the roster.
+        name: String,
+        #[arg(long, value_name = "KINDS", help = KINDS_HELP)]
+        allow: String,
+        #[command(flatten)]
+        limits: RuleLimits,
+        /// Where the program reaches the controller [default: the site's first name].
+        #[arg(long)]
+        url: Option<ControllerUrl>,
     },
     /// Reject an application. The key is not barred and may apply again.
     Reject {
         /// The code shown by `owner pending`.
         code: String,
     },
-    /// List owners and viewers.
+    /// List the people in the roster, their keys and their rules.
     List(Output),
     /// Remove a person from the roster, or revoke one of their keys. Its signatures, past and future, are no longer
     /// accepted.
@@ -86,20 +137,54 @@ pub(super) enum RoleName {
     Viewer,
 }
 
-pub(super) fn run(verb: OwnerVerb, config: &Config) -> VerbResult {
+/// What a new person becomes.
+#[derive(Clone, Copy)]
+struct Grant<'a> {
+    role: Role,
+    rule: Option<&'a AccessRule>,
+}
+
+pub(super) fn run(verb: OwnerVerb, settings_path: &Path) -> VerbResult {
+    // Only root can read the controller's settings and its saved scripts.
+    let rule = match &verb {
+        OwnerVerb::Approve { allow: Some(kinds), limits, .. }
+        | OwnerVerb::Allow { kinds, limits, .. }
+        | OwnerVerb::CreateKey { allow: kinds, limits, .. } => Some(limits.to_rule(kinds, settings_path)?),
+        OwnerVerb::Approve { limits, .. } if limits.is_given() => {
+            return Err(Exit::usage("--nodes, --label and --expires limit a rule, so add --allow KINDS"));
+        }
+        _ => None,
+    };
+    let site_url =
+        controller_urls(settings_path, &Config::load(settings_path).map_err(Exit::config)?).into_iter().next();
+    let config = &load_and_drop_root(settings_path)?;
+    let require_rule = || rule.as_ref().ok_or_else(|| Exit::usage("a rule is needed"));
     match verb {
+        OwnerVerb::Allow { name, .. } => rules::allow(config, &parse_argument("NAME", &name)?, require_rule()?),
+        OwnerVerb::Withdraw { name, kinds, nodes } => {
+            rules::withdraw(config, &parse_argument("NAME", &name)?, kinds.as_deref(), &nodes)
+        }
+        OwnerVerb::CreateKey { name, url, .. } => {
+            rules::create_key(config, parse_argument("NAME", &name)?, require_rule()?.clone(), url.or(site_url))
+        }
         OwnerVerb::Pending(output) => output.render(&approvable_applications(config)?, pending_table),
-        OwnerVerb::Approve { code, fingerprint, role, further } => {
+        OwnerVerb::Approve { code, fingerprint, role, further, .. } => {
+            let role = match (&rule, role) {
+                (Some(_), _) => Role::Permitted,
+                (None, RoleName::Owner) => Role::Owner,
+                (None, RoleName::Viewer) => Role::Viewer,
+            };
+            let grant = Grant { role, rule: rule.as_ref() };
             let further = further.map(|name| parse_argument("NAME", &name)).transpose()?;
             let Some((code, fingerprint)) = code.zip(fingerprint) else {
-                return approve_interactively(config, role, further.as_ref());
+                return approve_interactively(config, grant, further.as_ref());
             };
             let code = parse_argument("CODE", &code)?;
             approve_application(
                 config,
                 &code,
                 parse_fingerprint("the applicant's own screen", &fingerprint)?,
-                role,
+                grant,
                 further,
             )
         }
@@ -146,7 +231,7 @@ fn pending_table(applications: &Applications) -> String {
 }
 
 /// `owner approve` without a code. It never shows a fingerprint, so that none can be copied into the prompt.
-fn approve_interactively(config: &Config, role: RoleName, existing_owner: Option<&OwnerName>) -> VerbResult {
+fn approve_interactively(config: &Config, grant: Grant<'_>, existing_owner: Option<&OwnerName>) -> VerbResult {
     let mut found = approvable_applications(config)?;
     found.open.retain(|applicant| existing_owner.is_none_or(|name| *name == applicant.name));
     if found.open.is_empty() {
@@ -154,15 +239,16 @@ fn approve_interactively(config: &Config, role: RoleName, existing_owner: Option
     }
     let (signals, mut approved, mut failed) = (SigSet::thread_get_mask()?, false, false);
     for applicant in &found.open {
-        let what = match (&applicant.passkey_of, existing_owner, role) {
+        let what = match (&applicant.passkey_of, existing_owner, grant.role) {
             (Some(_), ..) => "add a passkey for orders",
             (None, Some(_), _) => "add another key",
-            (None, None, RoleName::Owner) => "become an owner",
-            (None, None, RoleName::Viewer) => "become a viewer",
+            (None, None, Role::Owner) => "become an owner",
+            (None, None, Role::Permitted) => "join with this rule",
+            (None, None, Role::Viewer) => "become a viewer",
         };
         print(&format!("{} ({}) asks to {what}.\n", applicant.name, applicant.code));
         let Some(key) = prompt_fingerprint(applicant)? else { continue };
-        let outcome = approve_application(config, &applicant.code, key, role, existing_owner.cloned());
+        let outcome = approve_application(config, &applicant.code, key, grant, existing_owner.cloned());
         (approved, failed) = (approved || outcome.is_ok(), failed || outcome.is_err());
         print(&outcome.unwrap_or_else(|exit| exit.message + "\n"));
         // Taking the ledger blocks SIGINT, and Ctrl-C must work at the next prompt.
@@ -198,28 +284,34 @@ fn approve_application(
     config: &Config,
     code: &VerificationCode,
     key: Fingerprint,
-    role: RoleName,
+    grant: Grant<'_>,
     existing_owner: Option<OwnerName>,
 ) -> VerbResult {
-    edit_roster(config, |edit| match (existing_owner, role) {
-        (Some(name), _) => add_key(config, edit, code, key, name),
-        (None, RoleName::Owner) => add_person(config, edit, code, key, Role::Owner),
-        (None, RoleName::Viewer) => add_person(config, edit, code, key, Role::Viewer),
+    edit_roster(config, |edit| match existing_owner {
+        Some(name) => add_key(config, edit, code, key, name),
+        None => add_person(config, edit, code, key, grant),
     })
 }
 
-fn add_person(config: &Config, edit: RosterEdit, code: &VerificationCode, key: Fingerprint, role: Role) -> VerbResult {
+fn add_person(
+    config: &Config,
+    edit: RosterEdit,
+    code: &VerificationCode,
+    key: Fingerprint,
+    grant: Grant<'_>,
+) -> VerbResult {
+    let Grant { role, rule } = grant;
     if let Some((Owner { name, role, .. }, _)) = edit.current_roster().and_then(|roster| roster.find_owner_key(&key)) {
-        return Ok(format!("this key already belongs to {name}, who is {}; nothing was changed\n", role_name(*role)));
+        return Ok(format!("this key already belongs to {name}, who is {}; nothing was changed\n", role.as_str()));
     }
     // Restoring the key would revalidate its old signatures, and trust anyone who stole it.
     if edit.records().is_owner_key_revoked(&key) {
         return Err(Exit::failed(KEY_REVOKED));
     }
-    if role == Role::Viewer && !edit.records().has_owner() {
+    if role != Role::Owner && !edit.records().has_owner() {
         return Err(Exit::failed(
             "the roster needs an owner before it can have a viewer; nothing was approved. Approve an owner first, \
-             without --role viewer",
+             without --role viewer or --allow",
         ));
     }
     let applicant =
@@ -242,8 +334,10 @@ fn add_person(config: &Config, edit: RosterEdit, code: &VerificationCode, key: F
         )));
     }
     let had_owner = edit.current_roster().is_some_and(VerifiedRoster::has_member_with_owner_role);
-    let next = edit.add_member(applicant.to_owner(role), key)?;
-    let mut message = format!("Approved {named} as {} (roster version {}).\n", role_name(role), next.version());
+    let meaning = rule.map(|rule| rules::describe_new_rule(named, rule, edit.records())).unwrap_or_default();
+    let next =
+        edit.add_member(Owner { rules: rule.cloned().into_iter().collect(), ..applicant.to_owner(role) }, key)?;
+    let mut message = format!("Approved {named} as {} (roster version {}).\n{meaning}", role.as_str(), next.version());
     if config.admission.is_none() && role == Role::Owner && !had_owner {
         message.push_str(
             "From now on, an owner approves new machines. On that owner's computer: luciactl machines approve\n",
@@ -263,7 +357,7 @@ fn add_key(
     if let Some((known, _)) = edit.current_roster().and_then(|roster| roster.find_owner_key(&key)) {
         return Ok(format!("this key already belongs to {}; nothing was changed\n", known.name));
     }
-    let person = find_owner(edit.current_roster(), &name)?;
+    let person = find_person(edit.current_roster(), &name)?;
     if edit.records().is_owner_key_revoked(&key) {
         return Err(Exit::failed(KEY_REVOKED));
     }
@@ -287,7 +381,7 @@ fn add_key(
 /// `owner approve` for a passkey. Its owner confirmed it with an owner key, and it signs the kinds in `page-kinds`.
 fn add_passkey(edit: RosterEdit, applicant: &Applicant) -> VerbResult {
     let name = &applicant.name;
-    let person = find_owner(edit.current_roster(), name)?;
+    let person = find_person(edit.current_roster(), name)?;
     if let Err(error) = applicant.application.verify_with_roster(edit.current_roster()) {
         let hint = "On the owner's computer, run: luciactl account passkey orders";
         return Err(Exit::failed(format!("{}; nothing was changed. {hint}", error_chain(&error))));
@@ -356,13 +450,6 @@ fn unknown_code_message(applications: &Applications, code: &VerificationCode) ->
     )
 }
 
-fn find_owner(roster: Option<&VerifiedRoster>, name: &OwnerName) -> Result<Owner, Exit> {
-    let person = roster.and_then(|roster| roster.roster().owners.iter().find(|owner| owner.name == *name));
-    person
-        .cloned()
-        .ok_or_else(|| Exit::failed(format!("{name} is not in the roster; see `lucia-enrollment-worker owner list`")))
-}
-
 fn reject_application(config: &Config, code: VerificationCode) -> VerbResult {
     let found = pending_applications(config)?;
     let mut message = String::new();
@@ -376,14 +463,14 @@ fn reject_application(config: &Config, code: VerificationCode) -> VerbResult {
 
 fn remove_owner(config: &Config, name: &OwnerName, assume_yes: bool, allow_last_owner: bool) -> VerbResult {
     if !assume_yes {
-        find_owner(read_roster(config)?.as_ref(), name)?;
+        find_person(read_roster(config)?.as_ref(), name)?;
         print(&format!("From their next heartbeat, nodes will reject all of {name}'s signatures, past and future.\n"));
         if prompt_line(&format!("Type {name} to remove {name}: "))? != name.as_str() {
             return Err(Exit::failed("the name does not match; nothing was removed"));
         }
     }
     edit_roster(config, |edit| {
-        let person = find_owner(edit.current_roster(), name)?;
+        let person = find_person(edit.current_roster(), name)?;
         if !allow_last_owner && edit.current_roster().is_some_and(|former| roster::is_last_owner(former.roster(), name))
         {
             return Err(Exit::failed(format!(
@@ -402,7 +489,7 @@ fn remove_owner(config: &Config, name: &OwnerName, assume_yes: bool, allow_last_
 /// `owner remove NAME --key FINGERPRINT`: revokes one key.
 fn remove_key(config: &Config, name: &OwnerName, key: &str, assume_yes: bool) -> VerbResult {
     if !assume_yes {
-        find_key(&find_owner(read_roster(config)?.as_ref(), name)?, key).map_err(Exit::failed)?;
+        find_key(&find_person(read_roster(config)?.as_ref(), name)?, key).map_err(Exit::failed)?;
         print(&format!(
             "From their next heartbeat, nodes will reject all signatures by this key of {name}'s, past and future.\n"
         ));
@@ -411,7 +498,7 @@ fn remove_key(config: &Config, name: &OwnerName, key: &str, assume_yes: bool) ->
         }
     }
     edit_roster(config, |edit| {
-        let person = find_owner(edit.current_roster(), name)?;
+        let person = find_person(edit.current_roster(), name)?;
         let (key, fingerprint) = find_key(&person, key).map_err(Exit::failed)?;
         if !person.keys.iter().any(|other| *other != key && other.key_use == KeyUse::OwnerKey) {
             return Err(Exit::failed(format!(

@@ -1,17 +1,14 @@
 //! The roster's members and their keys, as commands list and name them.
 
+use lucia_daemon::clock::now;
+use lucia_daemon::exit::Exit;
+use lucia_people::rights::rules_table;
 use lucia_people::text::table::{Screen, plain_cell, plain_cell_or, render_table};
 use lucia_proto::owners::owner::{self, KeyUse, Owner, OwnerId, OwnerKey, OwnerName, Role};
 use lucia_proto::owners::roster::VerifiedRoster;
+use lucia_proto::owners::rules::AccessRule;
 use lucia_proto::pki::key::{Fingerprint, NodePublicKey, VerificationCode};
 use serde::Serialize;
-
-pub(crate) const fn role_name(role: Role) -> &'static str {
-    match role {
-        Role::Owner => "owner",
-        Role::Viewer => "viewer",
-    }
-}
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -20,6 +17,7 @@ pub(crate) struct OwnerRow {
     role: Role,
     owner: OwnerId,
     keys: Vec<KeyRow>,
+    rules: Vec<AccessRule>,
 }
 
 #[derive(Debug, Serialize)]
@@ -46,7 +44,13 @@ impl OwnerRow {
                 code: public.as_ref().map(owner::verification_code),
             }
         });
-        Self { name: owner.name.clone(), role: owner.role, owner: owner.id.clone(), keys: keys.collect() }
+        Self {
+            name: owner.name.clone(),
+            role: owner.role,
+            owner: owner.id.clone(),
+            keys: keys.collect(),
+            rules: owner.rules.clone(),
+        }
     }
 }
 
@@ -59,7 +63,7 @@ pub(crate) fn owners_table(rows: &[OwnerRow]) -> String {
     let mut lines = Vec::new();
     for OwnerRow { name, role, keys, .. } in rows {
         for (at, key) in keys.iter().enumerate() {
-            let (name, role) = if at == 0 { (name.as_str(), role_name(*role)) } else { ("", "") };
+            let (name, role) = if at == 0 { (name.as_str(), role.as_str()) } else { ("", "") };
             let what = match key.key_use {
                 KeyUse::OwnerKey => "owner key",
                 KeyUse::OrderPasskey => "passkey",
@@ -69,6 +73,14 @@ pub(crate) fn owners_table(rows: &[OwnerRow]) -> String {
         }
     }
     render_table(&["NAME", "ROLE", "KEY", "CODE", "FINGERPRINT"], &lines, Screen::PLAIN)
+        + &rules_table(rows.iter().map(|row| (&row.name, row.rules.as_slice())), now(), Screen::PLAIN)
+}
+
+pub(crate) fn find_person(roster: Option<&VerifiedRoster>, name: &OwnerName) -> Result<Owner, Exit> {
+    let person = roster.and_then(|roster| roster.roster().owners.iter().find(|owner| owner.name == *name));
+    person
+        .cloned()
+        .ok_or_else(|| Exit::failed(format!("{name} is not in the roster; see `lucia-enrollment-worker owner list`")))
 }
 
 pub(crate) fn find_key(person: &Owner, fingerprint_or_code: &str) -> Result<(OwnerKey, Fingerprint), String> {

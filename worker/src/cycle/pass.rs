@@ -321,7 +321,8 @@ impl Pass<'_> {
             self.summary.reused += 1;
         }
         self.queue_log.forget_if_logged(id.as_str());
-        let signer = answers::AnswerSigner { identity, roster: self.roster.map(VerifiedRoster::signed) };
+        let roster = self.roster.map(|roster| roster.signed().with_rules(None));
+        let signer = answers::AnswerSigner { identity, roster: roster.as_ref() };
         let new_receipt = answers::build_receipt(signer, receipt.clone(), &request, &leaf, csr.sha256(), reader, now)?;
         if receipt.as_ref() != Some(&new_receipt) {
             self.pending.receipts.push((node_file_name(id), json::to_string(&new_receipt)?.into_bytes()));

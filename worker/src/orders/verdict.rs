@@ -121,6 +121,7 @@ fn verify_and_update_memory(
         node,
         hostname: &hostname,
         aliases: &former_names,
+        labels: None,
         roster: context.roster,
         bundle_version: context.bundle_version,
         time: Some(WorkerTime::from_worker_clock(now, context.bundle_version, context.roster.version())),

@@ -190,7 +190,7 @@ impl Applicant {
     /// Returns the applicant as a roster entry.
     #[must_use]
     pub fn to_owner(&self, role: Role) -> Owner {
-        Owner { id: self.owner.clone(), name: self.name.clone(), role, keys: vec![self.key()] }
+        Owner { id: self.owner.clone(), name: self.name.clone(), role, keys: vec![self.key()], rules: Vec::new() }
     }
 
     /// Returns the key in its roster form.

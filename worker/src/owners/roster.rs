@@ -1,6 +1,6 @@
 //! `roster.json`: who may sign orders, as signed by this worker.
 //!
-//! Only `owner approve`, `owner remove` and `roster policy set|page-kinds` on this host change it. The ledger records
+//! Only `owner` and `roster` commands on this host change it. The ledger records
 //! each change with the new roster's version and hash; a file that does not match the newest record was rolled back or
 //! edited, and stops the worker. The new roster is written beside the old one before its ledger line, and replaces it
 //! afterwards. A crash at any step thus leaves complete rosters, and the ledger says which one counts.
@@ -13,7 +13,7 @@ use std::path::PathBuf;
 use lucia_durable::{PrivateDir, ReadError, WriteError};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::json::{self, JsonError};
-use lucia_proto::base::limits::{JSON_DEPTH_MAX, ROSTER_PAYLOAD_MAX};
+use lucia_proto::base::limits::{JSON_DEPTH_MAX, ROSTER_PAYLOAD_MAX, SIGNED_ROSTER_MAX};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::owners::owner::{OwnerName, Role};
 use lucia_proto::owners::roster::{Roster, RosterError, RosterMark, SignedRoster, VerifiedRoster};
@@ -26,8 +26,8 @@ use crate::state_dir::Identity;
 const NAME: &str = "roster.json";
 /// Its pending replacement.
 const NEXT: &str = "roster.next.json";
-/// Maximum file size: a full-size payload in base64.
-pub const FILE_MAX: usize = 24 * 1024;
+/// Maximum file size.
+pub const FILE_MAX: usize = SIGNED_ROSTER_MAX;
 /// Read attempts when file and ledger disagree; a concurrent change spoils at most two.
 const READ_ATTEMPTS: usize = 3;
 const MODE: u32 = 0o600;
@@ -184,7 +184,7 @@ fn sign_again(signed: &SignedRoster, identity: &Identity) -> Result<VerifiedRost
     if resigned.parts().payload() != payload {
         return Err(RosterError::Signature);
     }
-    resigned.verify(&identity.bundle, &identity.root.sha256())
+    resigned.with_rules(signed.rules().cloned()).verify(&identity.bundle, &identity.root.sha256())
 }
 
 /// Returns the version that a file claims, unverified. For messages only.
@@ -234,11 +234,11 @@ pub fn encode(roster: &VerifiedRoster) -> Result<Vec<u8>, RosterFileError> {
 /// # Errors
 /// [`RosterFileError::TooLong`], [`RosterFileError::Build`].
 pub fn sign(roster: &Roster, identity: &Identity) -> Result<VerifiedRoster, RosterFileError> {
-    let bytes = json::to_string(roster).map_err(RosterFileError::Json)?.len();
+    let signed = SignedRoster::sign(roster, &identity.worker_key).map_err(RosterFileError::Build)?;
+    let bytes = signed.parts().payload().len();
     if bytes > ROSTER_PAYLOAD_MAX {
         return Err(RosterFileError::TooLong { bytes });
     }
-    let signed = SignedRoster::sign(roster, &identity.worker_key).map_err(RosterFileError::Build)?;
     signed.verify(&identity.bundle, &identity.root.sha256()).map_err(RosterFileError::Build)
 }
 
@@ -260,7 +260,7 @@ pub fn commit_change(
     transaction.commit().map_err(RosterFileError::Ledger)
 }
 
-/// Returns whether this is the last person who can sign orders.
+/// Returns whether this is the last owner.
 #[must_use]
 pub fn is_last_owner(roster: &Roster, name: &OwnerName) -> bool {
     let mut owners = roster.owners.iter().filter(|owner| owner.role == Role::Owner);

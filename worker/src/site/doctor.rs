@@ -129,7 +129,7 @@ fn check_worker(status: &Status) -> Check {
 fn check_controller(site: &Site<'_>) -> Check {
     let diagnosed = site.controller(&["doctor"]).map_err(to_failure).and_then(|doctor| doctor.run());
     let mut problems = Vec::from_iter(diagnosed.err().map(|failure| error_chain(&*failure)));
-    let summary = match block_on(fetch_from_controller::<StatusView>(site, PeopleCall::Status)) {
+    let summary = match block_on(fetch_from_controller::<StatusView>(site, PeopleCall::Status.path())) {
         Ok(view) => {
             // The other checks know more than the controller about CAs and backups.
             let revocation = view.maintenance.iter().filter_map(MaintenanceView::revocation_finding);
@@ -159,13 +159,13 @@ fn check_connector(site: &Site<'_>) -> Check {
     let fetch = async || {
         // A controller that has just started has no report until the connector's next call.
         for _ in 0..CONNECTOR_WAIT_SECS {
-            let view: AlertsView = fetch_from_controller(site, PeopleCall::Alerts).await?;
+            let view: AlertsView = fetch_from_controller(site, PeopleCall::Alerts.path()).await?;
             if view.connector.is_none() || view.report.is_some() {
                 return Ok(view);
             }
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
-        fetch_from_controller(site, PeopleCall::Alerts).await
+        fetch_from_controller(site, PeopleCall::Alerts.path()).await
     };
     let (summary, problem) = match block_on(fetch()) {
         // The check of the controller says why.
@@ -177,12 +177,22 @@ fn check_connector(site: &Site<'_>) -> Check {
     Check::new("connector", summary, problem)
 }
 
-async fn fetch_from_controller<T: DeserializeOwned>(site: &Site<'_>, call: PeopleCall) -> Result<T, Failure> {
+/// Reads `path` over the controller's socket, which only root may use. The answer is not trusted.
+pub(crate) fn read_from_controller<T: DeserializeOwned>(settings_path: &Path, path: &str) -> Result<T, Failure> {
+    let config = &load_as_administrator(settings_path).map_err(to_failure)?;
+    block_on(fetch_from_controller(&Site { settings_path, config }, path))
+}
+
+async fn fetch_from_controller<T: DeserializeOwned>(site: &Site<'_>, path: &str) -> Result<T, Failure> {
     let socket = site.controller_settings().socket.unwrap_or_else(|| DEFAULT_SOCKET.into());
     let fetch = async {
         let mut connection = Connection::start(Box::new(tokio::net::UnixStream::connect(socket).await?)).await?;
-        let request = hyper::Request::get(call.path()).header("host", "localhost").body(Vec::new())?;
-        Ok(serde_json::from_slice(connection.send(request, HOST_ANSWER_MAX).await?.body())?)
+        let request = hyper::Request::get(path).header("host", "localhost").body(Vec::new())?;
+        let response = connection.send(request, HOST_ANSWER_MAX).await?;
+        if !response.status().is_success() {
+            return Err(Failure::new(format!("it answered {}", response.status())));
+        }
+        Ok(serde_json::from_slice(response.body())?)
     };
     tokio::time::timeout(CALL_TIMEOUT, fetch).await?
 }

@@ -84,7 +84,8 @@ fn undo_forged_changes(person: &mut Owner, records: &Records) -> bool {
             person.name
         ));
     }
-    if let Some(approved) = records.member_role(&person.id).filter(|approved| *approved != person.role) {
+    if let Some(approved) = records.member_role(&person.id).filter(|approved| *approved != person.role.without_rules())
+    {
         print(&format!(
             "WARNING: reset the role of {} to the approved one. Someone has forged a roster.\n",
             person.name

@@ -215,6 +215,7 @@ fn owners_status() -> OwnersStatus {
         roster_version: 5,
         believed: true,
         owners: vec!["alice".parse().unwrap(), "bob".parse().unwrap()],
+        permitted: Vec::new(),
         decide: true,
         answered_at: Some(NOW),
         taken_until: Some(NOW.plus(Duration::from_secs(24 * 3600))),

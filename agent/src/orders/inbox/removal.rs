@@ -22,7 +22,8 @@ impl OrderInbox {
         tracing::warn!("the fleet removed this node at {}", notice.at);
 
         self.roster.reverify_with_bundle(&bundle, &self.fleet);
-        let offered = reply.roster.as_ref().and_then(|roster| roster.verify(&bundle, &self.fleet).ok());
+        let offered =
+            reply.roster.as_ref().and_then(|roster| roster.verify_even_without_rules(&bundle, &self.fleet).ok());
         let newer = offered.and_then(|roster| self.roster.with_newer_roster(roster, &bundle).ok()?);
         let Some(roster) = newer.as_ref().unwrap_or(&self.roster).trusted_roster() else { return Ok(Ending::Barred) };
         Ok(match notice.verify_wipe(&self.read_policy().rules, roster) {

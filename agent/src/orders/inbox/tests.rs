@@ -16,6 +16,7 @@ use super::*;
 use crate::host::scratch::Scratch;
 
 mod orders;
+mod rules;
 mod runs;
 mod states;
 mod trust;

@@ -24,7 +24,7 @@ use crate::keys::signer::{KeyBackend, OwnerSigner};
 use crate::keys::unlocked::UnlockedKey;
 use crate::problem::Failure;
 use crate::roster;
-use crate::session::{Invocation, read_root_certificate};
+use crate::session::{Invocation, Session, read_root_certificate};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case", tag = "state")]
@@ -46,6 +46,7 @@ struct LiveSession {
 enum CallerRole {
     Operator,
     Owner,
+    Permitted,
     Viewer,
     /// The key is not approved yet, or was removed.
     Unapproved,
@@ -65,6 +66,10 @@ struct AccessReport {
 pub(super) async fn show_access(invocation: &Invocation) -> Result<(), Failure> {
     let now = clock::now();
     let report = match context::resolve_context(&invocation.place)?.1 {
+        Context::Owner(context) if context.secret.is_some() => {
+            let role = fetch_role(&Session::open(invocation).await?.client).await?;
+            AccessReport { name: Some(context.name), role, key: Some(KeyState::NoPassphrase), session: None }
+        }
         Context::Owner(context) => find_access(context, now).await?,
         Context::Socket(socket) => {
             // Check that this user may call the socket at all.
@@ -135,8 +140,10 @@ async fn fetch_role(client: &Client) -> Result<CallerRole, Failure> {
         (view, Some(me)) => roster::find_own_entry(&view?, me)?,
         (_, None) => return Ok(CallerRole::Operator),
     };
-    Ok(entry.map_or(CallerRole::Unapproved, |owner| {
-        if owner.role == Role::Owner { CallerRole::Owner } else { CallerRole::Viewer }
+    Ok(entry.map_or(CallerRole::Unapproved, |person| match person.role {
+        Role::Owner => CallerRole::Owner,
+        Role::Permitted => CallerRole::Permitted,
+        Role::Viewer => CallerRole::Viewer,
     }))
 }
 
@@ -154,6 +161,9 @@ impl AccessReport {
         });
         let (who, all) = match self.role {
             CallerRole::Viewer => (format!("{name}, a viewer,"), "read"),
+            CallerRole::Permitted => {
+                (format!("{name}, within the rules in luciactl account owners,"), "read and sign orders")
+            }
             CallerRole::Unapproved => {
                 return format!(
                     "{name} can do nothing: this key is not approved. Run your luciactl login command again."

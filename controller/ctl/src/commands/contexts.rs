@@ -11,7 +11,6 @@ use lucia_proto::pki::controller_url::ControllerUrl;
 use lucia_proto::pki::key::{Fingerprint, VerificationCode};
 use serde::Serialize;
 
-use super::owners::role_name;
 use crate::context::{self, Config, ContextError, ContextName, Contexts, OwnerContext};
 use crate::files;
 use crate::output::print_note;
@@ -166,7 +165,7 @@ impl WhoamiReport {
     fn describe(&self) -> String {
         let mut out = format!("{}\n", self.name);
         let place = match self.role {
-            Some(place) => format!("{} in the roster", role_name(place)),
+            Some(place) => format!("{} in the roster", place.as_str()),
             None => "not in the roster: run your luciactl login command again".to_owned(),
         };
         push_field(&mut out, "role", &place);

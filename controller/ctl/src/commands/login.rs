@@ -27,7 +27,6 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use self::via::{SiteAddress, SiteShell};
-use super::owners::role_name;
 use crate::apply::submit_application;
 use crate::call_error::CallError;
 use crate::client::{Client, OwnerIdentity};
@@ -406,9 +405,10 @@ fn application_message(
 fn approval_message(owner: &Owner, own_key: &VerificationCode) -> String {
     let next = match owner.role {
         owner::Role::Owner => "To add servers: luciactl nodes add USER@HOST",
+        owner::Role::Permitted => "To see what you may do: luciactl account owners",
         owner::Role::Viewer => "To see the servers: luciactl nodes",
     };
-    let mut message = format!("You are in the roster as {}, {}. {next}", owner.name, role_name(owner.role));
+    let mut message = format!("You are in the roster as {}, {}. {next}", owner.name, owner.role.as_str());
     let keys = owner.keys.iter().filter(|key| key.key_use == KeyUse::OwnerKey);
     let codes =
         keys.filter_map(|key| Some(owner::verification_code(&NodePublicKey::from_pem(&key.public_key_pem).ok()?)));

@@ -3,6 +3,8 @@
 use std::fmt::Write as _;
 
 use clap::Args;
+use lucia_daemon::clock;
+use lucia_people::rights::rules_table;
 use lucia_people::text::table::{Screen, Tone, plain_cell, plain_cell_or, render_table};
 use lucia_proto::orders::OrderKind;
 use lucia_proto::owners::owner::{KeyUse, OwnerName, Role};
@@ -15,7 +17,7 @@ use crate::problem::Failure;
 use crate::session::Session;
 use crate::trust;
 
-/// Verify the roster and list its owners and viewers.
+/// Verify the roster, and list its people, their keys and their rules.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  luciactl account owners\n  luciactl account owners -o wide")]
 pub(crate) struct Owners;
@@ -29,13 +31,6 @@ pub(super) async fn list_owners(session: &Session, _: Owners) -> Result<(), Fail
         );
     }
     session.out.print(&roster, || format_roster(&roster, session.out.screen))
-}
-
-pub(super) const fn role_name(role: Role) -> &'static str {
-    match role {
-        Role::Owner => "owner",
-        Role::Viewer => "viewer",
-    }
 }
 
 pub(super) fn owner_cell(name: Option<&OwnerName>) -> (String, Tone) {
@@ -57,7 +52,7 @@ fn format_roster(roster: &Roster, screen: Screen) -> String {
             };
             rows.push(vec![
                 plain_cell(&owner.name),
-                (role_name(owner.role).to_owned(), if owner.role == Role::Owner { Tone::Good } else { Tone::Plain }),
+                (owner.role.as_str().to_owned(), if owner.role == Role::Owner { Tone::Good } else { Tone::Plain }),
                 plain_cell_or(public.map(|key| key.verification_code()), "?"),
                 plain_cell(key_use),
                 plain_cell_or(public, "?"),
@@ -66,6 +61,7 @@ fn format_roster(roster: &Roster, screen: Screen) -> String {
         }
     }
     out.push_str(&render_table(&["NAME", "ROLE", "CODE", "USE", "FINGERPRINT", "OWNER"], &rows, screen));
+    out.push_str(&rules_table(roster.owners.iter().map(|it| (&it.name, it.rules.as_slice())), clock::now(), screen));
     let ruled = |rule| {
         OrderKind::with_rules()
             .filter(|kind| roster.policy.effective_rule(*kind) == rule)

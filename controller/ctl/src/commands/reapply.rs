@@ -8,6 +8,7 @@ use std::io::{self, IsTerminal as _};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use crate::trust::verified::Trust;
 use clap::Args;
 use lucia_daemon::clock::now;
 use lucia_people::api::calls::PeopleCall;
@@ -21,7 +22,6 @@ use lucia_proto::base::names::Hostname;
 use lucia_proto::base::text::pluralize;
 use lucia_proto::node::liveness::Liveness;
 use lucia_proto::orders::{Body, GrantKey, OrderKind, SshKeyOrder};
-use lucia_proto::owners::roster::VerifiedRoster;
 use lucia_proto::register::Register;
 use lucia_proto::stacks::names::StackName;
 use serde::{Deserialize, Serialize};
@@ -136,9 +136,9 @@ pub(super) async fn save_orders(client: &Client, me: &OwnerIdentity, old: &NodeI
         let trust = trust::fetch(client, me).await?;
         let StateOrdersView { mut orders } = client.call(PeopleCall::StateOrders, &"").await?;
         let is_relevant = |it: &KnownOrder| it.head.nodes.contains(old) || it.body.covers_whole_fleet();
-        orders.retain(|order| KnownOrder::from_listed(order.clone(), &trust.roster).as_ref().is_some_and(is_relevant));
-        let mut known = state_orders::load_own(me, &trust.roster);
-        known.extend(orders.iter().filter_map(|order| KnownOrder::from_listed(order.clone(), &trust.roster)));
+        orders.retain(|order| KnownOrder::from_listed(order.clone(), &trust).as_ref().is_some_and(is_relevant));
+        let mut known = state_orders::load_own(me, &trust);
+        known.extend(orders.iter().filter_map(|order| KnownOrder::from_listed(order.clone(), &trust)));
         let inheritance = Inheritance::new(&known, old, new);
         if inheritance.is_empty() {
             return Ok(predecessors(trust.register()?, old).any(|earlier| note_path(me, &earlier).exists()));
@@ -200,7 +200,7 @@ async fn sign_again(session: &Session, me: &OwnerIdentity, typed: &str) -> Resul
     let last = earlier.next().ok_or_else(|| ReapplyError::NoPredecessor(name.clone()))?;
     // A reinstallation may have been repeated before anything was signed again.
     for old in [last].into_iter().chain(earlier.filter(|old| note_path(me, old).exists())) {
-        sign_inheritance(session, me, &trust.roster, old, new.clone(), name).await?;
+        sign_inheritance(session, me, &trust, old, new.clone(), name).await?;
     }
     Ok(())
 }
@@ -208,7 +208,7 @@ async fn sign_again(session: &Session, me: &OwnerIdentity, typed: &str) -> Resul
 async fn sign_inheritance(
     session: &Session,
     me: &OwnerIdentity,
-    roster: &VerifiedRoster,
+    trust: &Trust,
     old: NodeId,
     new: NodeId,
     name: &Hostname,
@@ -216,7 +216,7 @@ async fn sign_inheritance(
     let client = &session.client;
     let saved: SavedOrders = files::read_note(&note_path(me, &old), NOTE_MAX)?.unwrap_or_default();
     let mut known = state_orders::fetch_and_resend(client, me).await?;
-    known.extend(saved.orders.into_iter().filter_map(|order| KnownOrder::from_listed(order, roster)));
+    known.extend(saved.orders.into_iter().filter_map(|order| KnownOrder::from_listed(order, trust)));
     let Inheritance { grants, stacks } = Inheritance::new(&known, &old, &new);
     let advice = if grants.is_empty() && stacks.is_empty() { "" } else { " Press Enter at a question to skip one." };
     print_note(&format!(

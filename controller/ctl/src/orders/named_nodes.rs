@@ -16,7 +16,9 @@ use serde::{Deserialize, Serialize};
 use crate::client::{Client, OwnerIdentity};
 use crate::files::{self, DirectoryLock, FileError};
 use crate::output::print_note;
+use crate::output::text::abbreviated_list;
 use crate::problem::{FAILED, Failure, NOT_FOUND, USAGE, problems};
+use crate::roster::RosterProblem;
 use crate::select::registered::RegisterLookupError;
 use crate::trust;
 use crate::trust::verified::Trust;
@@ -86,6 +88,7 @@ pub(super) async fn check_and_describe(
     let is_confirmed = checked().any(needs_worker);
     let trust = if is_confirmed { trust::fetch_confirmed(client, me).await? } else { trust::fetch(client, me).await? };
     checked().try_for_each(|order| check_against_register(order, &trust))?;
+    check_within_rules(me, orders, &trust)?;
 
     let unavailable = Register::default();
     let register = trust.register().map_or(&unavailable, |register| register);
@@ -100,6 +103,20 @@ pub(super) async fn check_and_describe(
         lines.push(format!("WARNING: you signed the removal of {}, but the register still lists it.", node.hostname));
     }
     Ok(lines)
+}
+
+/// Names all nodes on which no rule allows this key's person these orders.
+fn check_within_rules(me: &OwnerIdentity, orders: &[ParsedDraft<'_>], trust: &Trust) -> Result<(), RosterProblem> {
+    let Some(rights) = trust.roster.owner(me.id()).map(|person| trust.rights_of(person)) else { return Ok(()) };
+    for same in orders.chunk_by(|one, next| one.body() == next.body()) {
+        let (Some(first), nodes) = (same.first(), same.iter().flat_map(|order| &order.head().nodes)) else { continue };
+        let Some((missing, outside)) = rights.find_missing(first.body(), nodes) else { continue };
+        let names = outside.into_iter().filter_map(|id| Some(&trust.register().ok()?.node(id)?.hostname));
+        let names = abbreviated_list(names, false).filter(|_| !first.body().covers_whole_fleet());
+        let place = names.unwrap_or_else(|| "the whole fleet".to_owned());
+        return Err(RosterProblem::not_permitted(&rights, format!("{missing} on {place}")));
+    }
+    Ok(())
 }
 
 fn check_against_register(order: &ParsedDraft<'_>, trust: &Trust) -> Result<(), Failure> {

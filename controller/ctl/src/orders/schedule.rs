@@ -144,7 +144,7 @@ pub(crate) async fn next_issue_time(
     name: &ScheduleName,
 ) -> Result<UnixTime, Failure> {
     let date = worker_time::date_order(client, me, false).await?;
-    let own = state_orders::load_own(me, &trust::fetch(client, me).await?.roster);
+    let own = state_orders::load_own(me, &*trust::fetch(client, me).await?);
     let is_as_late = own.iter().any(|known| {
         known.head.issued_at >= date && matches!(&known.body, Body::Schedule(order) if order.name == *name)
     });

@@ -10,6 +10,7 @@ use lucia_people::api::uploads::release_option;
 use lucia_proto::base::limits::ORDER_NODES_MAX;
 use lucia_proto::base::text::pluralize;
 use lucia_proto::orders::{Actor, Body, OrderDescription, ParsedDraft};
+use lucia_proto::owners::owner::Role;
 use lucia_proto::owners::policy::Rule;
 use lucia_proto::register::Register;
 
@@ -47,7 +48,10 @@ pub(crate) async fn show_orders(
     let targets = named_nodes::check_and_describe(client, me, orders, &validity, assume_yes).await;
     let (targets, mut warnings) = (targets.map_err(Failure::mark_unsigned)?, Vec::new());
     if let Some(Ok(register)) = me.trust().as_deref().map(Trust::register) {
-        warnings = fetch_obstacle_warnings(client, register, orders).await;
+        let is_permitted =
+            |id| me.trust().is_some_and(|it| it.roster.owner(id).is_some_and(|it| it.role != Role::Owner));
+        let needs_rules = orders.iter().map(|order| &order.head().owner).chain([me.id()]).any(is_permitted);
+        warnings = fetch_obstacle_warnings(client, register, orders, needs_rules).await;
         for order in orders {
             let dismissed = order.head().nodes.first().filter(|_| matches!(order.body(), Body::Dismiss(_)));
             if let Some(node) =
@@ -203,9 +207,13 @@ pub(super) fn fold_script_line(line: String, width: Option<usize>) -> Vec<String
 }
 
 /// Returns warnings about what would block these orders on their nodes. Empty if the controller does not report that.
-async fn fetch_obstacle_warnings(client: &Client, register: &Register, orders: &[ParsedDraft<'_>]) -> Vec<String> {
-    // No policy stops a revocation.
-    let body = orders.first().map(ParsedDraft::body).filter(|body| !body.is_revocation());
+async fn fetch_obstacle_warnings(
+    client: &Client,
+    register: &Register,
+    orders: &[ParsedDraft<'_>],
+    needs_rules: bool,
+) -> Vec<String> {
+    let body = orders.first().map(ParsedDraft::body).filter(|body| needs_rules || !body.is_revocation());
     let Some(body) = body.filter(|body| body.kind().executors().contains(&Actor::Node)) else { return Vec::new() };
     let nodes: BTreeSet<_> = orders.iter().flat_map(|order| order.head().nodes.clone()).collect();
     let agents: Vec<AgentLine> = fetch_rows(client, register, &nodes).await.unwrap_or_default();
@@ -214,13 +222,16 @@ async fn fetch_obstacle_warnings(client: &Client, register: &Register, orders: &
         // The controller chooses this list, and a long one would push the order off the screen.
         Some(format!("Warning for {}: {text}", abbreviated_list(hit.map(|agent| &agent.hostname), false)?))
     };
-    let kinds = std::iter::once(body.kind()).chain(body.included_kinds());
+    // No policy stops a revocation.
+    let kinds = std::iter::once(body.kind()).chain(body.included_kinds()).filter(|_| !body.is_revocation());
     let obstacles =
         kinds.flat_map(|kind| Obstacle::ALL.map(|obstacle| (kind, obstacle))).filter_map(|(kind, obstacle)| {
             warning(&|agent| agent.obstacle_for(kind) == Some(obstacle), &obstacle.describe(kind))
         });
     let old_agents = describe_old_agent(body).and_then(|text| warning(&|agent| agent.lacks_patch_runs, text));
-    let mut warnings = Vec::from_iter(obstacles.chain(old_agents));
+    let text = "its agent does not know rules, and will refuse this. An owner updates it with: luciactl agents update";
+    let without_rules = warning(&|agent| needs_rules && agent.lacks_rules, text);
+    let mut warnings = Vec::from_iter(obstacles.chain(old_agents).chain(without_rules));
     // An invalid policy has the same text for every kind.
     warnings.dedup();
     warnings

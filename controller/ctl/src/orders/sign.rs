@@ -98,7 +98,7 @@ pub(crate) fn check_signable(draft: &ParsedDraft<'_>, roster: &VerifiedRoster, n
     if matches!(head.terms, Terms::Revision { .. }) {
         return Err(SignError::WholeSet(code).into());
     }
-    if roster.owner(&head.owner).is_none_or(|issuer| issuer.role != Role::Owner) {
+    if roster.owner(&head.owner).is_none_or(|issuer| issuer.role == Role::Viewer) {
         return Err(SignError::NoIssuer(code).into());
     }
     if head.issued_at > now.plus(ORDER_AHEAD) {

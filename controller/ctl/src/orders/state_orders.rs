@@ -4,14 +4,16 @@
 
 use std::collections::BTreeSet;
 
+use crate::trust::verified::Trust;
 use lucia_people::api::calls::PeopleCall;
 use lucia_people::api::order_state::DraftState;
 use lucia_people::api::owner_api::{DraftView, StateOrder, StateOrdersView};
+use lucia_people::rights::Rights;
 use lucia_proto::base::text::pluralize;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::state::DatedChange;
 use lucia_proto::orders::{Body, Draft, OrderHead, OrderId, OrderSignature, ParsedDraft, SignedOrder};
-use lucia_proto::owners::roster::VerifiedRoster;
+use lucia_proto::owners::owner::{Owner, Role};
 use serde::{Deserialize, Serialize};
 
 use crate::call_error::CallError;
@@ -93,26 +95,35 @@ pub(crate) struct KnownOrder {
     pub(crate) head: OrderHead,
     pub(crate) body: Body,
     pub(crate) change: Option<DatedChange>,
-    /// Whether an owner in the roster signed it. Otherwise its signer was removed, or the controller made it up.
+    /// Whether someone signed it who may. Otherwise its signer has lost the right, or the controller made it up.
     pub(crate) is_verified: bool,
     /// According to the controller; `None` for this computer's own copy.
     pub(crate) state: Option<DraftState>,
 }
 
 impl KnownOrder {
-    fn parse(view: DraftView, state: Option<DraftState>, roster: &VerifiedRoster) -> Option<Self> {
-        let read = view.draft.parse().ok().filter(|read| read.head().fleet == roster.roster().fleet)?;
+    fn parse(view: DraftView, state: Option<DraftState>, trust: &Trust) -> Option<Self> {
+        let read = view.draft.parse().ok().filter(|read| read.head().fleet == trust.roster.roster().fleet)?;
         let (order, head) = (read.with_signatures(view.signatures), read.head().clone());
-        let is_verified = order.signatures.iter().any(|one| order.check_signature(one, head.kind, roster).is_ok());
+        // A permitted person's order must not pass for one about other nodes. A rule that has ended since still vouches.
+        let is_within_rules = |person: &Owner| {
+            let nodes = head.nodes.iter().filter(|id| trust.register().ok().is_none_or(|all| all.member(id).is_some()));
+            person.role == Role::Owner
+                || Rights { now: head.issued_at, ..trust.rights_of(person) }.find_missing(read.body(), nodes).is_none()
+        };
+        let is_verified = order.signatures.iter().any(|one| {
+            order.check_signature(one, head.kind, &trust.roster).is_ok()
+                && trust.roster.owner(&one.owner).is_some_and(is_within_rules)
+        });
         Some(Self { id: order.id(), head, body: read.body().clone(), change: read.dated_change(), is_verified, state })
     }
 
-    pub(crate) fn from_listed(listed: StateOrder, roster: &VerifiedRoster) -> Option<Self> {
-        Self::parse(listed.order, Some(listed.state), roster)
+    pub(crate) fn from_listed(listed: StateOrder, trust: &Trust) -> Option<Self> {
+        Self::parse(listed.order, Some(listed.state), trust)
     }
 
-    fn parse_own(order: &SignedOrder, roster: &VerifiedRoster) -> Option<Self> {
-        Self::parse(DraftView { draft: draft_of(order), signatures: order.signatures.clone() }, None, roster)
+    fn parse_own(order: &SignedOrder, trust: &Trust) -> Option<Self> {
+        Self::parse(DraftView { draft: draft_of(order), signatures: order.signatures.clone() }, None, trust)
     }
 }
 
@@ -121,13 +132,13 @@ fn draft_of(order: &SignedOrder) -> Draft {
 }
 
 /// Returns the orders that were signed on this computer.
-pub(crate) fn load_own(me: &OwnerIdentity, roster: &VerifiedRoster) -> Vec<KnownOrder> {
+pub(crate) fn load_own(me: &OwnerIdentity, trust: &Trust) -> Vec<KnownOrder> {
     let own = load_or_warn(me);
     own.revocations
         .iter()
         .chain(&own.others)
         .chain(&own.jobs)
-        .filter_map(|order| KnownOrder::parse_own(order, roster))
+        .filter_map(|order| KnownOrder::parse_own(order, trust))
         .collect()
 }
 
@@ -135,7 +146,7 @@ pub(crate) fn load_own(me: &OwnerIdentity, roster: &VerifiedRoster) -> Vec<Known
 /// tell which of two orders of the same second is the later.
 pub(crate) async fn next_issue_time(client: &Client, me: &OwnerIdentity, body: &Body) -> Result<UnixTime, Failure> {
     let date = worker_time::date_order(client, me, false).await?;
-    let own = load_own(me, &trust::fetch(client, me).await?.roster);
+    let own = load_own(me, &*trust::fetch(client, me).await?);
     if !own.iter().any(|order| order.body.job_subject() == body.job_subject() && order.head.issued_at >= date) {
         return Ok(date);
     }
@@ -149,9 +160,9 @@ fn load_or_warn(me: &OwnerIdentity) -> OwnOrders {
 
 /// Returns the controller's state orders and this computer's. First sends the revocations that the controller lacks.
 pub(crate) async fn fetch_and_resend(client: &Client, me: &OwnerIdentity) -> Result<Vec<KnownOrder>, Failure> {
-    let roster = &trust::fetch(client, me).await?.roster;
+    let trust = &*trust::fetch(client, me).await?;
     let StateOrdersView { orders } = client.call(PeopleCall::StateOrders, &"").await?;
-    let mut known: Vec<_> = orders.into_iter().filter_map(|one| KnownOrder::from_listed(one, roster)).collect();
+    let mut known: Vec<_> = orders.into_iter().filter_map(|one| KnownOrder::from_listed(one, trust)).collect();
     let is_issued =
         |order: &&KnownOrder| order.is_verified && order.state.is_some_and(DraftState::has_enough_signatures);
     let issued: BTreeSet<OrderId> = known.iter().filter(is_issued).map(|order| order.id).collect();
@@ -159,7 +170,7 @@ pub(crate) async fn fetch_and_resend(client: &Client, me: &OwnerIdentity) -> Res
     lost.retain(|order| {
         // A stored order without a date empties a whole account, which no node accepts.
         let is_deliverable = |own: KnownOrder| own.is_verified && own.change.is_some();
-        !issued.contains(&order.id()) && KnownOrder::parse_own(order, roster).is_some_and(is_deliverable)
+        !issued.contains(&order.id()) && KnownOrder::parse_own(order, trust).is_some_and(is_deliverable)
     });
     if !lost.is_empty() {
         let count = pluralize(lost.len() as u64, "revocation");
@@ -173,7 +184,7 @@ pub(crate) async fn fetch_and_resend(client: &Client, me: &OwnerIdentity) -> Res
             }
         }
     }
-    known.extend(load_own(me, roster));
+    known.extend(load_own(me, trust));
     Ok(known)
 }
 

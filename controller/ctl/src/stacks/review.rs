@@ -46,7 +46,8 @@ pub(crate) async fn review_draft(
 ) -> Result<(), Failure> {
     let (Body::Stack(order), code) = (draft.body(), draft.verification_code()) else { return Ok(()) };
     require_signed_if_stack(draft, is_signed)?;
-    let (name, readers) = (&order.name, Readers::fetch(client, me).await?);
+    let (name, nodes) = (&order.name, draft.head().nodes.iter().cloned().collect());
+    let readers = Readers::fetch_for_stack(client, me, name, &nodes).await?;
     if !is_signed && !has_only_owners_as_readers(order, &readers) {
         return Err(StackReviewError::ForeignReader(code).into());
     }
@@ -59,8 +60,7 @@ pub(crate) async fn review_draft(
     let known = KnownDeploy { code, file: deploy.file(), has_marks: deploy.has_marks };
     let revision = fetch_revision(client, name, &known, &readers.own_key).await?;
     // Against a revision that only the other owner has read, a diff would hide what that one brought in.
-    let own = StackHistory::new(name, state_orders::load_own(me, &trust::fetch(client, me).await?.roster));
-    let nodes = draft.head().nodes.iter().cloned().collect();
+    let own = StackHistory::new(name, state_orders::load_own(me, &*trust::fetch(client, me).await?));
     show_changes(&revision.files, fetch_last_revisions(client, &own, &nodes, &readers.own_key).await.first(), true)?;
     if revision.is_partial && revision.files.values().any(|file| file.is_secret) {
         print_note(

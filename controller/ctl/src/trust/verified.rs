@@ -1,8 +1,10 @@
 //! What the worker has signed, as of one moment.
 
 use lucia_daemon::clock;
+use lucia_people::rights::Rights;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::owners::freshness::FreshnessAnswer;
+use lucia_proto::owners::owner::Owner;
 use lucia_proto::owners::roster::VerifiedRoster;
 use lucia_proto::owners::schedules::RecordedSchedules;
 use lucia_proto::register::VerifiedRegister;
@@ -38,6 +40,15 @@ pub(crate) struct Trust {
 }
 
 impl Trust {
+    /// Returns what a person in the roster may do now.
+    pub(crate) fn rights_of(&self, person: &Owner) -> Rights {
+        Rights {
+            person: person.clone(),
+            register: self.register.clone().ok(),
+            now: self.worker_time().unwrap_or_else(clock::now),
+        }
+    }
+
     /// Returns the register, however old it is. It is not older than one that this computer has seen.
     pub(crate) fn register(&self) -> Result<&VerifiedRegister, TrustError> {
         self.register.as_ref().map_err(|why| TrustError::Unusable(why.clone()))

@@ -69,6 +69,7 @@ fn expected_refusal_and_its_fix_are_shown_before_signing() {
     let line = |id: &NodeId, name: &Hostname, supported: bool| AgentLine {
         has_invalid_policy: false,
         lacks_patch_runs: false,
+        lacks_rules: false,
         node_id: id.clone(),
         hostname: name.clone(),
         version: None,

@@ -497,6 +497,7 @@ fn node_decisions_are_signed_orders() {
     let line = AgentLine {
         has_invalid_policy: false,
         lacks_patch_runs: false,
+        lacks_rules: false,
         node_id,
         hostname,
         version: None,

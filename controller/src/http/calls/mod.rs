@@ -15,6 +15,7 @@ mod packages;
 mod query;
 mod registration;
 mod request;
+mod rights;
 mod scripts;
 mod sign_in;
 mod stacks;
@@ -63,6 +64,9 @@ pub(super) async fn dispatch(state: &AppState, request: CheckedCall<'_>) -> Resu
 
 async fn run_handler(state: &AppState, request: CheckedCall<'_>) -> Result<Reply, Refusal> {
     let CheckedCall { target, headers, .. } = request;
+    if let Route::People(call) = target.row {
+        rights::require_rule(state, call, &request).await?;
+    }
     let buffered = match target.row {
         Route::Node(Endpoint::Requests) => return jobs::long_poll_node_requests(state, &request),
         Route::Node(Endpoint::Download) => return files::download(state, &request).await,
@@ -207,7 +211,7 @@ async fn dispatch_people_call(
         PeopleCall::Labels => json_ok::<on::Labels>(fleet::list_labels(state).await),
         PeopleCall::EncryptionKeys => json_ok::<on::EncryptionKeys>(encryption_keys::list(state).await),
         PeopleCall::AddEncryptionKey => json_ok::<on::AddEncryptionKey>(encryption_keys::add(state, request).await),
-        PeopleCall::Scripts => json_ok::<on::Scripts>(scripts::list(state).await),
+        PeopleCall::Scripts => json_ok::<on::Scripts>(scripts::list(state, request).await),
         PeopleCall::Script => json_ok::<on::Script>(scripts::get(state, request).await),
         PeopleCall::SaveScript => json_ok::<on::SaveScript>(scripts::save(state, request).await),
         PeopleCall::RemoveScript => json_ok::<on::RemoveScript>(scripts::remove(state, request).await),

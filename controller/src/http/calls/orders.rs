@@ -45,10 +45,19 @@ pub(super) async fn create_draft_from_form(state: &AppState, request: &CheckedCa
 pub(super) async fn get_draft(state: &AppState, request: &CheckedCall<'_>) -> Result<DraftView, Refusal> {
     let code = request.path_code()?.clone();
     let view = run_blocking(state, move |parts| parts.orders.get_draft(&code)).await?;
-    if may_read_scripts(state, request) || view.draft.parse().is_ok_and(|read| !is_body_owner_only(read.body())) {
+    let rights = super::rights::of_caller(state, request)
+        .filter(|_| !matches!(request.caller, Caller::ReadOnly(_, ReadScope::Fleet)));
+    let is_open = view.draft.parse().is_ok_and(|read| {
+        !is_body_owner_only(read.body())
+            || rights.is_some_and(|rights| rights.find_missing(read.body(), &read.head().nodes).is_none())
+    });
+    if is_open || may_read_scripts(state, request) {
         return Ok(view);
     }
-    Err(Refusal::new(Code::RoleRequired, "Only owners can read a script, because it may hold secrets."))
+    Err(Refusal::new(
+        Code::RoleRequired,
+        "Only owners can read a script, and those who may run it, because it may hold secrets.",
+    ))
 }
 
 /// The signature itself authenticates the signer.

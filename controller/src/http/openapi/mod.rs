@@ -16,7 +16,6 @@ use lucia_people::api::sign_in::SESSION_COOKIE;
 use lucia_proto::base::challenge::NEXT_CHALLENGE_HEADER;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::limits::{CHALLENGE_LIFETIME, OWNER_PROOF_HEADER_MAX};
-use lucia_proto::owners::owner::Role;
 use lucia_proto::owners::owner_proof::OWNER_PROOF_HEADER;
 use serde_json::{Map, Value, json};
 
@@ -111,10 +110,7 @@ fn operation(call: PeopleCall, refusals: &mut BTreeMap<String, Value>) -> Value 
         "security": security(call),
     });
     if let Some(person) = call.member_access() {
-        operation["x-lucia-role"] = json!(match person.role {
-            Role::Viewer => "viewer",
-            Role::Owner => "owner",
-        });
+        operation["x-lucia-role"] = json!(person.role);
         if let Some(scope) = person.scope {
             operation["x-lucia-token-scope"] = json!(scope);
         }

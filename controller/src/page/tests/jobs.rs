@@ -40,7 +40,7 @@ fn render_job(frame: &PageContext, stages: &[&str], printed: &str) -> String {
     };
     let mut buffer = OutputBuffer::default();
     buffer.push(printed.as_bytes());
-    let job = JobFacts::new(frame, progress, None, |_| Some((buffer.snapshot(), None)), |_| None);
+    let job = JobFacts::new(frame.user_is_owner(), progress, None, |_| Some((buffer.snapshot(), None)), |_| None);
     let facts = OrderFacts { line: &line, read: &draft.parse().unwrap(), roster: Some(&roster()), names: &names() };
     render(&OrderPage::new(frame.clone(), &facts).with_job(Some(job))).unwrap()
 }
@@ -90,7 +90,7 @@ fn stopped_agent_update_is_retried_only_with_luciactl() {
         ));
         let rules = WaveRules { pause_seconds: 0, stop_after: 1, all_at_once: false };
         let rollout = Some(RolloutView { code: code.clone(), rules, waves: vec![progress.clone(); 2] });
-        let job = JobFacts::new(frame, progress, None, |_| None, |_| None).with_rollout(rollout);
+        let job = JobFacts::new(frame.user_is_owner(), progress, None, |_| None, |_| None).with_rollout(rollout);
         let facts = OrderFacts { line: &line, read: &draft.parse().unwrap(), roster: Some(&roster()), names: &names() };
         let text = render(&OrderPage::new(frame.clone(), &facts).with_job(Some(job))).unwrap();
         let has_manual_retry = text.contains("--node n1");

@@ -57,6 +57,8 @@ pub(crate) struct HeartbeatCaller {
     pub(crate) supported_kinds: SupportedKinds,
     /// Whether the worker may put its labels in its answer.
     pub(crate) takes_labels: bool,
+    /// Whether a roster may have its rules, which an older agent would refuse.
+    pub(crate) takes_rules: bool,
     /// The digest of its status report, unless it is still applying an order.
     pub(crate) states_digest: Option<Digest>,
 }
@@ -156,7 +158,9 @@ impl Fleet {
             supported_kinds = supported_kinds.without_jobs();
         }
         let states_digest = heartbeat.extensions.get(STATES).and_then(|digest| digest.parse().ok());
-        let caller = HeartbeatCaller { querying_start, kind: caller, supported_kinds, takes_labels, states_digest };
+        let takes_rules = heartbeat.features.has(lucia_proto::owners::rules::RULES);
+        let caller =
+            HeartbeatCaller { querying_start, kind: caller, supported_kinds, takes_labels, takes_rules, states_digest };
         let may_send_packages = !is_late && reply.extensions.get(REQUESTS).is_some();
         let packages =
             heartbeat.extensions.get(INSTALLED_PACKAGES).filter(|_| may_send_packages).and_then(|it| it.parse().ok());

@@ -418,7 +418,8 @@ impl DeliveryState {
                 && roster.version() > report.roster_version
                 && fits(self.trust_bytes.roster)
             {
-                reply.roster = Some(roster.signed().clone());
+                reply.roster =
+                    Some(roster.signed().with_rules(roster.signed().rules().filter(|_| caller.takes_rules).cloned()));
             }
         }
         let answer = report.freshness.as_ref().and_then(|nonce| self.find_freshness_answer(node, nonce));

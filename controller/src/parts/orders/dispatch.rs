@@ -278,7 +278,7 @@ impl Orders {
         let stopped: Vec<(TrackedOrder, OrderCode)> = orders
             .all()
             .filter(|entry| entry.row.signed_at.is_some() && !entry.is_stopped_or_refused())
-            .filter_map(|entry| Some((entry, check_signers_authorized(&entry.row.signatures, &roster).err()?)))
+            .filter_map(|entry| Some((entry, entry.check_signers(&entry.row.signatures, &roster, now).err()?)))
             .filter(|(entry, _)| !entry.is_finished(now, |node| self.fleet.contains_node(node)))
             .filter(|(entry, _)| !entry.has_removed_node())
             // A job that every node has is out of the controller's hands.
@@ -350,6 +350,7 @@ impl Orders {
             // A rename may have changed the name here since the draft. The worker has accepted the signed one.
             hostname: entry.body.hostname().unwrap_or(&hostname),
             aliases: &[],
+            labels: None,
             roster: &roster,
             bundle_version,
             time: Some(WorkerTime::from_worker_clock(at, bundle_version, roster.version())),

@@ -110,7 +110,7 @@ fn check_draft(draft: &Draft, roster: &VerifiedRoster, now: UnixTime) -> Result<
     let owner = roster.owner(&head.owner);
     let owner =
         owner.ok_or_else(|| order_refusal(OrderCode::OwnerUnknown, "the draft's owner is not in the roster"))?;
-    if owner.role < Role::Owner {
+    if owner.role == Role::Viewer {
         return Err(order_refusal(OrderCode::NotAnOwner, "the draft's owner is a viewer"));
     }
     if read.body().rule_under(roster.policy()) == Rule::Forbid {
@@ -245,6 +245,10 @@ impl Orders {
             let removed = removed.map(|name| Refusal::new(Code::UnknownNode, format!("{name} is not in the fleet.")));
             return Err(removed.unwrap_or_else(|| Refusal::unknown_node(node)));
         }
+        [&new.head.owner]
+            .into_iter()
+            .chain(requester.owner_id())
+            .try_for_each(|id| self.require_within_rules(id, &new))?;
         new.head.nodes.iter().try_for_each(|node| self.check_register_allows(node, &new.body, now))?;
         Ok(new)
     }
@@ -406,9 +410,12 @@ impl Orders {
 
     /// Counts the drafts that lack this owner's signature. The waves of a rollout count once.
     pub(crate) fn count_drafts_to_sign(&self, owner: &OwnerId) -> usize {
-        let (orders, now) = (lock(&self.book), self.clock.now());
-        let unsigned =
-            orders.all().filter(|entry| entry.row.signed_at.is_none() && !signers(&entry.row).contains(owner));
+        let (rights, orders, now) = (self.rights_of(owner), lock(&self.book), self.clock.now());
+        let unsigned = orders.all().filter(|entry| {
+            entry.row.signed_at.is_none()
+                && !signers(&entry.row).contains(owner)
+                && rights.as_ref().is_none_or(|rights| rights.find_missing(&entry.body, &entry.head.nodes).is_none())
+        });
         let drafts =
             unsigned.filter(|entry| entry.state_from(&entry.node_stages(now, self), now) == DraftState::Drafted);
         let rollout = |entry| self.wave_view(&orders, entry, now).map(|wave| wave.rollout);
@@ -585,7 +592,9 @@ impl Orders {
             }
             let signer = roster.owner(&signature.owner).map(|owner| owner.name.clone());
             let signer = signer.map(|name| AuditActor::Owner(signature.owner.clone(), name));
+            let signer_id = signature.owner.clone();
             let mut next = verify_and_add_signature(existing, signature, &roster, now)?;
+            self.require_within_rules(&signer_id, &next)?;
             self.require_files(&next)?;
             let was_signed = existing.row.signed_at.is_some();
             let (answer, is_new) = (draft_view(&next), !was_signed && next.row.signed_at.is_some());

@@ -11,13 +11,13 @@ use lucia_proto::owners::roster::VerifiedRoster;
 
 use super::Orders;
 use super::drafts::has_enough_signatures;
-use super::progress::{TrackedOrder, check_signers_authorized};
+use super::progress::TrackedOrder;
 use crate::lock::lock;
 use crate::refusal::Refusal;
 
 /// Whether it was refused for the signature of someone who may no longer give orders.
 fn is_refused_for_former_signer(outcome: &Outcome) -> bool {
-    let codes = [OrderCode::OwnerUnknown, OrderCode::NotAnOwner, OrderCode::KeyUnknown];
+    let codes = [OrderCode::OwnerUnknown, OrderCode::NotAnOwner, OrderCode::NotPermitted, OrderCode::KeyUnknown];
     outcome.refused.is_some_and(|code| codes.contains(&code))
 }
 
@@ -29,7 +29,7 @@ pub(super) fn without_former_signers(
     now: UnixTime,
 ) -> Option<TrackedOrder> {
     let mut next = entry.clone();
-    next.row.signatures.retain(|signature| check_signers_authorized(std::slice::from_ref(signature), roster).is_ok());
+    next.row.signatures.retain(|signature| entry.check_signers(std::slice::from_ref(signature), roster, now).is_ok());
     if next.row.signatures.len() == entry.row.signatures.len()
         || entry.row.controller.is_some()
         || entry.is_expired(now)

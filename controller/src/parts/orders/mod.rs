@@ -12,6 +12,7 @@ mod job_note;
 mod job_periods;
 mod jobs;
 mod progress;
+mod rights;
 mod runs;
 mod schedule_views;
 mod schedules;

@@ -19,8 +19,9 @@ use lucia_proto::orders::status::OrderSigner;
 use lucia_proto::orders::{
     Actor, Body, Effect, OrderCode, OrderHead, OrderId, OrderKind, OrderSignature, Schedule, Terms,
 };
-use lucia_proto::owners::owner::OwnerId;
+use lucia_proto::owners::owner::{OwnerId, Role};
 use lucia_proto::owners::roster::VerifiedRoster;
+use lucia_proto::owners::rules::RuleNode;
 
 use crate::store::drafts::{OrderRow, WavePhase, WaveRow, WaveStop};
 
@@ -109,6 +110,19 @@ pub(super) fn check_signers_authorized(
 }
 
 impl TrackedOrder {
+    /// Like [`check_signers_authorized`], and a permitted person must still have a rule for such an order on some node.
+    pub(super) fn check_signers(
+        &self,
+        signatures: &[OrderSignature],
+        roster: &VerifiedRoster,
+        now: UnixTime,
+    ) -> Result<(), OrderCode> {
+        check_signers_authorized(signatures, roster)?;
+        let mut people = signatures.iter().filter_map(|it| roster.owner(&it.owner)).filter(|it| it.role != Role::Owner);
+        let has_lost_right = people.any(|person| self.body.missing_permission(person, RuleNode::Any, now).is_some());
+        if has_lost_right { Err(OrderCode::NotPermitted) } else { Ok(()) }
+    }
+
     pub(super) const fn kind(&self) -> OrderKind {
         self.head.kind
     }

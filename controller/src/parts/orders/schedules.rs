@@ -12,7 +12,7 @@ use lucia_proto::owners::roster::VerifiedRoster;
 use lucia_proto::owners::schedules::ScheduleName;
 use lucia_proto::register::Register;
 
-use super::progress::{TrackedOrder, check_signers_authorized, is_successful};
+use super::progress::{TrackedOrder, is_successful};
 
 /// What is costly to derive from the schedules, with the inputs that it was derived from.
 #[derive(Debug, Default)]
@@ -103,7 +103,7 @@ impl<'a> ScheduleOrders<'a> {
         let times = &self.schedule.plan.times;
         if self.pause.is_some() {
             ScheduleState::Paused
-        } else if self.orders.iter().any(|order| check_signers_authorized(&order.row.signatures, roster).is_err()) {
+        } else if self.orders.iter().any(|order| order.check_signers(&order.row.signatures, roster, now).is_err()) {
             ScheduleState::SignerRemoved
         } else if !self.orders.iter().all(is_allowed) {
             ScheduleState::NotAllowed

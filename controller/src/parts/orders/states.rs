@@ -343,8 +343,9 @@ impl NodeReports {
         }
         let reported = known.map_or(&[][..], |known| &known.row.report.entries);
         let report_problem = known.and_then(|known| known.row.report.problem.as_ref());
-        let is_removed = |signer: &OrderSigner| roster.is_some_and(|roster| signer.check_authorized(roster).is_err());
         let reported_line = |status: &StateStatus| {
+            let is_removed =
+                |signer: &OrderSigner| roster.is_some_and(|it| !signer.may_still_sign(status.kind, it, now));
             let revocation = self.index.revocations_of(node, status).max_by_key(|one| one.change.signed_at);
             let revocation =
                 revocation.map(|one| one.change.order_id).or_else(|| self.index.set_that_omits(node, status));

@@ -12,7 +12,7 @@ use lucia_people::api::read_only::ReadScope;
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::challenge::Scope;
 use lucia_proto::base::digest::Digest;
-use lucia_proto::base::limits::QUEUE_FILE_MAX;
+use lucia_proto::base::limits::SIGNED_ROSTER_MAX;
 use lucia_proto::files::owner_queue::{BUNDLE_FILE, ROSTER_FILE};
 use lucia_proto::owners::owner::{CredentialId, KeyUse, OwnerId, OwnerName, Role};
 use lucia_proto::owners::owner_proof::{Method, OwnerProof, OwnerProofError, ReceivedRequest, VerifiedRequest};
@@ -101,7 +101,7 @@ impl People {
             error => trouble.push(error_chain(&error)),
         });
         let read =
-            |file| answers.as_ref().ok()?.read(file, QUEUE_FILE_MAX).map_err(|error| trouble.push(error)).ok()?;
+            |file| answers.as_ref().ok()?.read(file, SIGNED_ROSTER_MAX).map_err(|error| trouble.push(error)).ok()?;
         let [bundle, roster] = [BUNDLE_FILE, ROSTER_FILE].map(read);
         let digest = |bytes: &Option<Vec<u8>>| bytes.as_deref().map(Digest::of);
         let files = (digest(&bundle), digest(&roster));

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::json::{self};
-use lucia_proto::base::limits::{JSON_DEPTH_MAX, QUEUE_FILE_MAX};
+use lucia_proto::base::limits::{JSON_DEPTH_MAX, QUEUE_FILE_MAX, SIGNED_ROSTER_MAX};
 use lucia_proto::owners::roster::{self, SignedRoster, TakenRoster, VerifiedRoster};
 use lucia_proto::pki::bundle::{self, SignedBundle, VerifiedBundle};
 use lucia_proto::pki::chain::Root;
@@ -76,7 +76,7 @@ fn verify_roster_update(
     fleet_id: &Digest,
     bytes: &[u8],
 ) -> Result<VerifiedRoster, Failure> {
-    let signed: SignedRoster = json::from_slice(bytes, QUEUE_FILE_MAX, JSON_DEPTH_MAX)
+    let signed: SignedRoster = json::from_slice(bytes, SIGNED_ROSTER_MAX, JSON_DEPTH_MAX)
         .or_failed("roster.json in owner-responses is malformed")?;
     let accepted = signed
         .verify(bundle, fleet_id)

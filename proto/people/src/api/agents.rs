@@ -63,6 +63,9 @@ pub struct AgentLine {
     /// Whether the agent is too old for lists of versions, for the steps of a patch run, and to check its health.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lacks_patch_runs: bool,
+    /// Whether the agent is too old for rules, so that it refuses every order that a permitted person has signed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_rules: bool,
 }
 
 /// The last update of a node's agent, as the node reports it.
@@ -180,6 +183,7 @@ impl AgentLine {
             is_removed: false,
             has_invalid_policy: heartbeat.extensions.get(agent::INVALID_POLICY).is_some(),
             lacks_patch_runs: !heartbeat.features.has(PATCH_RUNS),
+            lacks_rules: !heartbeat.features.has(lucia_proto::owners::rules::RULES),
         }
     }
 

@@ -132,6 +132,14 @@ impl Access {
         })
     }
 
+    /// Opens an owner's call to permitted people, as far as their rules go.
+    const fn or_within_rules(self) -> Self {
+        match self {
+            Self::Member(person) => Self::Member(MemberAccess { role: Role::Permitted, ..person }),
+            RateLimited | Public | Connector => self,
+        }
+    }
+
     const fn with_read_only_rule(self, read_only: ReadOnlyRule) -> Self {
         match self {
             Self::Member(person) => Self::Member(MemberAccess { read_only, ..person }),
@@ -236,7 +244,7 @@ calls! {
     /// Lists the encryption keys of the owners' logins, each signed by an owner key.
     EncryptionKeys: "GET" "/api/host/encryption-keys", Access::viewer_read(Some(Scope::Owners)), 0, () => encryption_keys::EncryptionKeysView;
     /// Adds the encryption key of a login, unless it is listed. Requires an owner key.
-    AddEncryptionKey: "POST" "/api/host/encryption-keys", Access::change_fleet(AuditAction::EncryptionKeyAdded, Proof), HOST_BODY_MAX, SignedEncryptionKey => encryption_keys::EncryptionKeysView, [Code::BadKey, Code::PersistenceFailed];
+    AddEncryptionKey: "POST" "/api/host/encryption-keys", Access::change_fleet(AuditAction::EncryptionKeyAdded, Proof).or_within_rules(), HOST_BODY_MAX, SignedEncryptionKey => encryption_keys::EncryptionKeysView, [Code::BadKey, Code::PersistenceFailed];
     /// Returns the bundle, the roster and the register of nodes, as signed.
     Trust: "GET" "/api/host/trust" ? [QueryParam::Known], Access::viewer_read(None), 0, () => owner_api::TrustView, [Code::InvalidOnboardingRequest];
     /// Returns each join token's latest refusal, and the plain tokens.
@@ -252,25 +260,25 @@ calls! {
     /// Lists what each node reports of its SSH keys and other states, compared with the orders. Paged like `Nodes`.
     States: "GET" "/api/host/states" ? [QueryParam::AfterName, QueryParam::Limit(NODES_PER_ANSWER_MAX, NODES_PER_ANSWER_MAX)], Access::viewer_read(Some(Scope::Orders)), 0, () => states::StatesView, [Code::InvalidOnboardingRequest];
     /// Like `Trust`, and waits up to `wait` seconds for the worker to confirm it for this nonce, with its time.
-    WorkerTime: "GET" "/api/host/worker-time" ? [QueryParam::Nonce, QueryParam::Known, QueryParam::Wait(WORKER_TIME_WAIT_SECONDS)], Access::SIGNER_READS, 0, () => owner_api::TrustView as Delivery::LongPoll(states::WORKER_TIME_WAIT_MAX), [Code::InvalidOnboardingRequest, Code::PersistenceFailed];
+    WorkerTime: "GET" "/api/host/worker-time" ? [QueryParam::Nonce, QueryParam::Known, QueryParam::Wait(WORKER_TIME_WAIT_SECONDS)], Access::SIGNER_READS.or_within_rules(), 0, () => owner_api::TrustView as Delivery::LongPoll(states::WORKER_TIME_WAIT_MAX), [Code::InvalidOnboardingRequest, Code::PersistenceFailed];
     /// Submits a draft.
-    AddDraft: "POST" "/api/host/orders", Access::change_fleet(AuditAction::DraftAdded, Session), BODY_MAX, orders::Draft => owner_api::DraftView, [Code::InvalidOnboardingRequest, Code::OrderRefused, Code::NoRoster, Code::UnknownNode, Code::HostnameInUse, Code::VerificationCodeCollision, Code::RegistryFull, Code::PersistenceFailed];
+    AddDraft: "POST" "/api/host/orders", Access::change_fleet(AuditAction::DraftAdded, Session).or_within_rules(), BODY_MAX, orders::Draft => owner_api::DraftView, [Code::InvalidOnboardingRequest, Code::OrderRefused, Code::NoRoster, Code::UnknownNode, Code::HostnameInUse, Code::VerificationCodeCollision, Code::RegistryFull, Code::PersistenceFailed];
     /// Creates a draft for the caller from a description of the order, and returns it for signing.
-    MakeDraft: "POST" "/api/host/drafts", Access::change_fleet(AuditAction::DraftAdded, Session), BODY_MAX, owner_api::DraftForm => owner_api::DraftView, [Code::InvalidOnboardingRequest, Code::OrderRefused, Code::NoRoster, Code::UnknownNode, Code::HostnameInUse, Code::VerificationCodeCollision, Code::RegistryFull, Code::PersistenceFailed];
-    /// Returns one draft for review and signing. Only owners can read one that contains a script.
+    MakeDraft: "POST" "/api/host/drafts", Access::change_fleet(AuditAction::DraftAdded, Session).or_within_rules(), BODY_MAX, owner_api::DraftForm => owner_api::DraftView, [Code::InvalidOnboardingRequest, Code::OrderRefused, Code::NoRoster, Code::UnknownNode, Code::HostnameInUse, Code::VerificationCodeCollision, Code::RegistryFull, Code::PersistenceFailed];
+    /// Returns one draft for review and signing. A script needs an owner, or a rule that allows its order.
     Draft: "GET" "/api/host/orders/{code}", Access::viewer_read(Some(Scope::Orders)), 0, () => owner_api::DraftView, [Code::DraftNotFound];
     /// Submits a signature for a draft.
-    Sign: "POST" "/api/host/orders/{code}/signatures", Access::change_fleet(AuditAction::OrderSigned, Session), HOST_BODY_MAX * 2, orders::OrderSignature => owner_api::DraftView, [Code::OrderRefused, Code::NoRoster, Code::DraftNotFound, Code::RegistryFull, Code::PersistenceFailed];
+    Sign: "POST" "/api/host/orders/{code}/signatures", Access::change_fleet(AuditAction::OrderSigned, Session).or_within_rules(), HOST_BODY_MAX * 2, orders::OrderSignature => owner_api::DraftView, [Code::OrderRefused, Code::NoRoster, Code::DraftNotFound, Code::RegistryFull, Code::PersistenceFailed];
     /// Discards an order that was never sent, or that no node can still carry out. For a signed revocation, requires an owner key.
-    DropDraft: "DELETE" "/api/host/orders/{code}", Access::change_fleet(AuditAction::DraftDropped, Session), 0, () => owner_api::DraftsView, [Code::OrderRefused, Code::DraftNotFound, Code::PersistenceFailed];
+    DropDraft: "DELETE" "/api/host/orders/{code}", Access::change_fleet(AuditAction::DraftDropped, Session).or_within_rules(), 0, () => owner_api::DraftsView, [Code::OrderRefused, Code::DraftNotFound, Code::PersistenceFailed];
     /// Shows an order's progress on each node. With `wait`, the response is delayed while `version` equals `after`.
     Progress: "GET" "/api/host/orders/{code}/progress" ? [QueryParam::AfterNumber, QueryParam::Wait(PROGRESS_WAIT_SECONDS)], Access::viewer_read(Some(Scope::Orders)), 0, () => jobs::ProgressView as Delivery::LongPoll(jobs::PROGRESS_WAIT_MAX), [Code::InvalidOnboardingRequest, Code::DraftNotFound, Code::PersistenceFailed];
     /// Returns the results and outputs of an order, oldest first, about 1 MiB per response. Continue with `?after=N`.
-    JobResults: "GET" "/api/host/orders/{code}/results" ? [QueryParam::AfterNumber], Access::OWNER_READS, 0, () => jobs::ResultsView, [Code::InvalidOnboardingRequest, Code::DraftNotFound, Code::PersistenceFailed];
+    JobResults: "GET" "/api/host/orders/{code}/results" ? [QueryParam::AfterNumber], Access::OWNER_READS.or_within_rules(), 0, () => jobs::ResultsView, [Code::InvalidOnboardingRequest, Code::DraftNotFound, Code::PersistenceFailed];
     /// Returns the result and output of an order on one node.
-    JobResult: "GET" "/api/host/orders/{code}/results/{id}", Access::OWNER_READS, 0, () => jobs::ResultView, [Code::DraftNotFound, Code::ResultNotFound, Code::PersistenceFailed];
+    JobResult: "GET" "/api/host/orders/{code}/results/{id}", Access::OWNER_READS.or_within_rules(), 0, () => jobs::ResultView, [Code::DraftNotFound, Code::ResultNotFound, Code::PersistenceFailed];
     /// Queries a node without an order, and waits up to 10 s for its response.
-    Ask: "POST" "/api/host/nodes/{id}/asks", Access::change_fleet(AuditAction::NodeQueried, Session).with_read_only_rule(ByQuery), HOST_BODY_MAX, jobs::QueryForm => jobs::QueryView as Delivery::LongPoll(jobs::QUERY_WAIT), [Code::InvalidOnboardingRequest, Code::UnknownNode, Code::AskFailed, Code::NodeUnreachable, Code::TooManyRequests, Code::PersistenceFailed];
+    Ask: "POST" "/api/host/nodes/{id}/asks", Access::change_fleet(AuditAction::NodeQueried, Session).or_within_rules().with_read_only_rule(ByQuery), HOST_BODY_MAX, jobs::QueryForm => jobs::QueryView as Delivery::LongPoll(jobs::QUERY_WAIT), [Code::InvalidOnboardingRequest, Code::UnknownNode, Code::AskFailed, Code::NodeUnreachable, Code::TooManyRequests, Code::PersistenceFailed];
     /// Lists the package updates of every node, most urgent first.
     Updates: "GET" "/api/host/updates", Access::viewer_read(Some(Scope::Nodes)), 0, () => updates::UpdatesView;
     /// Searches the installed packages. It lists every chosen node, also one that lacks the package or has sent no list. Continue with `?after=HOSTNAME`.
@@ -282,17 +290,17 @@ calls! {
     /// Returns each node's state, usage, updates and findings, and the site's findings, for Prometheus.
     Metrics: "GET" "/api/host/metrics", Access::viewer_read(Some(Scope::Nodes)), 0, () => PrometheusText;
     /// Submits drafts as the waves of a rollout. The first wave starts once all are signed.
-    AddRollout: "POST" "/api/host/rollouts", Access::change_fleet(AuditAction::DraftAdded, Session), waves::ROLLOUT_BODY_MAX, waves::RolloutDrafts => waves::RolloutView, [Code::InvalidOnboardingRequest, Code::OrderRefused, Code::NoRoster, Code::UnknownNode, Code::VerificationCodeCollision, Code::RegistryFull, Code::PersistenceFailed];
+    AddRollout: "POST" "/api/host/rollouts", Access::change_fleet(AuditAction::DraftAdded, Session).or_within_rules(), waves::ROLLOUT_BODY_MAX, waves::RolloutDrafts => waves::RolloutView, [Code::InvalidOnboardingRequest, Code::OrderRefused, Code::NoRoster, Code::UnknownNode, Code::VerificationCodeCollision, Code::RegistryFull, Code::PersistenceFailed];
     /// Splits nodes into waves and drafts one order per wave for the caller.
-    MakeRollout: "POST" "/api/host/rollout-drafts", Access::change_fleet(AuditAction::DraftAdded, Session), waves::ROLLOUT_BODY_MAX, waves::RolloutForm => waves::RolloutView, [Code::InvalidOnboardingRequest, Code::OrderRefused, Code::NoRoster, Code::UnknownNode, Code::VerificationCodeCollision, Code::RegistryFull, Code::PersistenceFailed];
+    MakeRollout: "POST" "/api/host/rollout-drafts", Access::change_fleet(AuditAction::DraftAdded, Session).or_within_rules(), waves::ROLLOUT_BODY_MAX, waves::RolloutForm => waves::RolloutView, [Code::InvalidOnboardingRequest, Code::OrderRefused, Code::NoRoster, Code::UnknownNode, Code::VerificationCodeCollision, Code::RegistryFull, Code::PersistenceFailed];
     /// Shows a rollout, given the code of any of its waves.
     Rollout: "GET" "/api/host/rollouts/{code}", Access::viewer_read(Some(Scope::Orders)), 0, () => waves::RolloutView, [Code::DraftNotFound, Code::PersistenceFailed];
     /// Cancels the waves that have not started.
-    CancelRollout: "DELETE" "/api/host/rollouts/{code}", Access::change_fleet(AuditAction::RolloutStopped, Session), 0, () => waves::RolloutView, [Code::OrderRefused, Code::DraftNotFound, Code::PersistenceFailed];
+    CancelRollout: "DELETE" "/api/host/rollouts/{code}", Access::change_fleet(AuditAction::RolloutStopped, Session).or_within_rules(), 0, () => waves::RolloutView, [Code::OrderRefused, Code::DraftNotFound, Code::PersistenceFailed];
     /// Uploads the next chunk of a file for an order. Requires an owner key.
-    UploadFile: "POST" "/api/host/files", Access::change_fleet(AuditAction::FileUploaded, Proof), uploads::CHUNK_BODY_MAX, uploads::UploadChunk => uploads::UploadView, [Code::InvalidOnboardingRequest, Code::RegistryFull, Code::PersistenceFailed];
+    UploadFile: "POST" "/api/host/files", Access::change_fleet(AuditAction::FileUploaded, Proof).or_within_rules(), uploads::CHUNK_BODY_MAX, uploads::UploadChunk => uploads::UploadView, [Code::InvalidOnboardingRequest, Code::RegistryFull, Code::PersistenceFailed];
     /// Returns the encrypted archive of a stack's deploy, or the file of a long script, from the offset `after`, at most 512 KiB at a time.
-    StackArchive: "GET" "/api/host/orders/{code}/archive" ? [QueryParam::AfterNumber], Access::OWNER_READS, 0, () => stacks::ArchiveChunk, [Code::InvalidOnboardingRequest, Code::DraftNotFound, Code::PersistenceFailed];
+    StackArchive: "GET" "/api/host/orders/{code}/archive" ? [QueryParam::AfterNumber], Access::OWNER_READS.or_within_rules(), 0, () => stacks::ArchiveChunk, [Code::InvalidOnboardingRequest, Code::DraftNotFound, Code::PersistenceFailed];
     /// Lists what each node reports of its stacks, and what a deploy needs to know about it. Paged like `Nodes`.
     Stacks: "GET" "/api/host/stacks" ? [QueryParam::AfterName, QueryParam::Limit(NODES_PER_ANSWER_MAX, NODES_PER_ANSWER_MAX)], Access::viewer_read(Some(Scope::Nodes)), 0, () => stacks::StacksView, [Code::InvalidOnboardingRequest];
     /// Lists the schedules, with their next and last runs.
@@ -300,11 +308,11 @@ calls! {
     /// Lists the labels of all nodes.
     Labels: "GET" "/api/host/labels", Access::viewer_read(Some(Scope::Nodes)), 0, () => labels::LabelsView;
     /// Lists the saved scripts, without their text.
-    Scripts: "GET" "/api/host/scripts", Access::OWNER_READS, 0, () => scripts::ScriptsView;
+    Scripts: "GET" "/api/host/scripts", Access::OWNER_READS.or_within_rules(), 0, () => scripts::ScriptsView;
     /// Saves a script under a name.
     SaveScript: "POST" "/api/host/scripts", Access::change_fleet(AuditAction::ScriptSaved, Session), ORDER_BODY_MAX, scripts::ScriptForm => scripts::ScriptView, [Code::InvalidOnboardingRequest, Code::RegistryFull, Code::PersistenceFailed];
     /// Returns one saved script.
-    Script: "GET" "/api/host/scripts/{name}", Access::OWNER_READS, 0, () => scripts::ScriptView, [Code::ScriptNotFound];
+    Script: "GET" "/api/host/scripts/{name}", Access::OWNER_READS.or_within_rules(), 0, () => scripts::ScriptView, [Code::ScriptNotFound];
     /// Removes a saved script.
     RemoveScript: "DELETE" "/api/host/scripts/{name}", Access::change_fleet(AuditAction::ScriptRemoved, Session), 0, () => scripts::ScriptsView, [Code::ScriptNotFound, Code::PersistenceFailed];
     /// Shows the open alerts, receivers, deliveries, mutes, and the records in DNS and DHCP.

@@ -94,7 +94,7 @@ pub enum ScheduleState {
     Paused,
     /// Its end date has passed.
     Ended,
-    /// An owner who signed it, or their key, was removed.
+    /// A signer or their key was removed, or their rule has ended.
     SignerRemoved,
     /// The fleet's policy no longer allows it as it was signed.
     NotAllowed,
@@ -258,7 +258,7 @@ impl ScheduleLine {
         let is_lasting = self.until.since(self.from) > END_WARNING;
         let stopped = match self.state {
             ScheduleState::SignerRemoved => {
-                Some(("has stopped", format!("has stopped, because its signer was removed. {renew}")))
+                Some(("has stopped", format!("has stopped, because its signer was removed or lost the right. {renew}")))
             }
             ScheduleState::NotAllowed => {
                 Some(("has stopped", format!("has stopped, because the fleet's policy has changed. {renew}")))

@@ -88,6 +88,7 @@ pub const fn describe_order_refusal(code: OrderCode) -> &'static str {
         OrderCode::NotNamed => "it does not name this node",
         OrderCode::OwnerUnknown => "the signer is not in the roster",
         OrderCode::NotAnOwner => "the signer is only a viewer",
+        OrderCode::NotPermitted => "no rule allows its signer this order here",
         OrderCode::KeyUnknown => "the signing key is not in the roster",
         OrderCode::PageNotAllowed => "this kind of order cannot be signed on the page",
         OrderCode::SignatureInvalid => "the signature is invalid",

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::order_kind::OrderKind;
 use crate::orders::body::{Actor, Flow, OrderBody};
 use crate::orders::id::OrderId;
 use crate::orders::state::{StateAction, StateChange, StateSubject};
@@ -19,6 +20,7 @@ impl OrderBody for CancelOrder {
     const FLOW: Flow = Flow::State;
     const ACTORS: &'static [Actor] = &[Actor::Node];
     const GIVES_ROOT: bool = false;
+    const PERMITTED_AS: Option<OrderKind> = Some(OrderKind::Stack);
     const ONLY_REVOKES: bool = true;
 
     fn describe(&self, lines: &mut Vec<String>) {

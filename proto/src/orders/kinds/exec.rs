@@ -13,6 +13,7 @@ use crate::base::digest::Digest;
 use crate::base::ids::NodeId;
 use crate::base::limits::{SCRIPT_FILE_MAX, SCRIPT_MAX, SCRIPT_MEMORY_MIB, SCRIPT_SECONDS_MAX};
 use crate::base::names::AccountName;
+use crate::base::order_kind::OrderKind;
 use crate::base::text::{format_bytes, parse_duration};
 use crate::orders::body::{Actor, Flow, MisleadingText, OrderBody, OrderFile, quote_lines};
 
@@ -235,6 +236,7 @@ impl OrderBody for Exec {
     const FLOW: Flow = Flow::Job;
     const ACTORS: &'static [Actor] = &[Actor::Node];
     const GIVES_ROOT: bool = true;
+    const PERMITTED_AS: Option<OrderKind> = Some(OrderKind::Exec);
 
     fn check_head(&self, _: &[NodeId], _: Option<&str>) -> Result<(), OutOfBounds> {
         ensure((1..=SCRIPT_SECONDS_MAX).contains(&self.timeout_seconds), "timeoutSeconds", "1 to 86400")?;
@@ -249,6 +251,10 @@ impl OrderBody for Exec {
 
     fn files(&self) -> Vec<OrderFile> {
         if let OrderScript::File(file) = self.script { vec![file] } else { Vec::new() }
+    }
+
+    fn rule_subject(&self) -> Option<String> {
+        Some(format!("{}:{}", self.interpreter, self.script.sha256()))
     }
 
     fn describe(&self, lines: &mut Vec<String>) {

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::order_kind::OrderKind;
 use crate::orders::body::{Actor, Flow, OrderBody};
 use crate::orders::id::OrderId;
 
@@ -18,6 +19,7 @@ impl OrderBody for ExecStop {
     const FLOW: Flow = Flow::Once;
     const ACTORS: &'static [Actor] = &[Actor::Node];
     const GIVES_ROOT: bool = false;
+    const PERMITTED_AS: Option<OrderKind> = Some(OrderKind::Exec);
 
     fn describe(&self, lines: &mut Vec<String>) {
         lines.push(format!(

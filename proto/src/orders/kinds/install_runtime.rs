@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::order_kind::OrderKind;
 use crate::orders::body::{Actor, Flow, OrderBody};
 
 /// Body of `install-runtime`.
@@ -17,6 +18,7 @@ impl OrderBody for InstallRuntime {
     const FLOW: Flow = Flow::Job;
     const ACTORS: &'static [Actor] = &[Actor::Node];
     const GIVES_ROOT: bool = false;
+    const PERMITTED_AS: Option<OrderKind> = Some(OrderKind::InstallRuntime);
 
     fn describe(&self, lines: &mut Vec<String>) {
         lines.push(format!("Installs {} from each node's own apt sources, where missing", self.summary()));

@@ -37,6 +37,7 @@ impl OrderBody for Restart {
     const FLOW: Flow = Flow::Job;
     const ACTORS: &'static [Actor] = &[Actor::Node];
     const GIVES_ROOT: bool = false;
+    const PERMITTED_AS: Option<OrderKind> = Some(OrderKind::Restart);
     const DEFAULT_LIFETIME: Duration = RESTART_LIFETIME;
 
     fn check_head(&self, _: &[NodeId], _: Option<&str>) -> Result<(), OutOfBounds> {

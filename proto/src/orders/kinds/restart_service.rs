@@ -8,6 +8,7 @@ use crate::base::bounded::{OutOfBounds, ensure};
 use crate::base::ids::NodeId;
 use crate::base::limits::RESTART_LIFETIME;
 use crate::base::names::UnitName;
+use crate::base::order_kind::OrderKind;
 use crate::checked_text;
 use crate::orders::body::{Actor, Flow, OrderBody};
 
@@ -51,10 +52,15 @@ impl OrderBody for RestartService {
     const FLOW: Flow = Flow::Job;
     const ACTORS: &'static [Actor] = &[Actor::Node];
     const GIVES_ROOT: bool = false;
+    const PERMITTED_AS: Option<OrderKind> = Some(OrderKind::RestartService);
     const DEFAULT_LIFETIME: Duration = RESTART_LIFETIME;
 
     fn check_head(&self, _: &[NodeId], _: Option<&str>) -> Result<(), OutOfBounds> {
         ensure(!self.service.is_agent_unit(), "service", "must not be the agent itself or one of its jobs")
+    }
+
+    fn rule_subject(&self) -> Option<String> {
+        Some(self.service.to_string())
     }
 
     fn describe(&self, lines: &mut Vec<String>) {

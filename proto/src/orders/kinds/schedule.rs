@@ -140,6 +140,7 @@ impl<J: ScheduledJob> OrderBody for ScheduleOrder<J> {
     const ACTORS: &'static [Actor] = &[Actor::Node, Actor::Worker];
     /// The rule of its job applies too.
     const GIVES_ROOT: bool = false;
+    const PERMITTED_AS: Option<OrderKind> = Some(OrderKind::Schedule);
 
     fn check_head(&self, nodes: &[NodeId], subject: Option<&str>) -> Result<(), OutOfBounds> {
         ensure(subject.is_none(), "subject", "absent")?;
@@ -151,6 +152,10 @@ impl<J: ScheduledJob> OrderBody for ScheduleOrder<J> {
 
     fn check_before_signing(&self) -> Result<(), MisleadingText> {
         self.plan.as_ref().map_or(Ok(()), |plan| plan.job.body.check_job_before_signing())
+    }
+
+    fn rule_subject(&self) -> Option<String> {
+        Some(self.name.to_string())
     }
 
     fn describe(&self, lines: &mut Vec<String>) {

@@ -7,6 +7,7 @@ use crate::base::ids::NodeId;
 use crate::base::json;
 use crate::base::limits::{JSON_DEPTH_MAX, ORDER_BODY_MAX, SSH_KEYS_PER_SET_MAX};
 use crate::base::names::AccountName;
+use crate::base::order_kind::OrderKind;
 use crate::base::text::{escape, is_printable, pluralize};
 use crate::base::time::UnixTime;
 use crate::orders::body::{Actor, Flow, MisleadingText, OrderBody, quote_lines};
@@ -168,6 +169,7 @@ impl OrderBody for SshKeyOrder {
     const ACTORS: &'static [Actor] = &[Actor::Node];
     // An account that gets a key may have sudo.
     const GIVES_ROOT: bool = true;
+    const PERMITTED_AS: Option<OrderKind> = Some(OrderKind::SshKey);
 
     fn check_head(&self, _: &[NodeId], subject: Option<&str>) -> Result<(), OutOfBounds> {
         let Self::WholeSet(KeySet { account, keys }) = self else {

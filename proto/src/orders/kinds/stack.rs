@@ -6,6 +6,7 @@ use crate::base::bounded::{List, OutOfBounds, Text, ensure};
 use crate::base::digest::Digest;
 use crate::base::ids::NodeId;
 use crate::base::limits::{ORDER_FILE_MAX, ORDER_READERS_MAX, STACK_TIMEOUT_SECONDS};
+use crate::base::order_kind::OrderKind;
 use crate::base::text::escape;
 use crate::base::time::UnixTime;
 use crate::orders::body::{Actor, Flow, OrderBody, OrderFile};
@@ -254,12 +255,17 @@ impl OrderBody for StackOrder {
     const FLOW: Flow = Flow::StateJob;
     const ACTORS: &'static [Actor] = &[Actor::Node];
     const GIVES_ROOT: bool = true;
+    const PERMITTED_AS: Option<OrderKind> = Some(OrderKind::Stack);
     const HAS_FILES: bool = true;
 
     fn check_head(&self, _: &[NodeId], subject: Option<&str>) -> Result<(), OutOfBounds> {
         ensure(subject.is_none(), "subject", "absent")?;
         ensure(STACK_TIMEOUT_SECONDS.contains(&self.timeout_seconds), "timeoutSeconds", "10 to 3600")?;
         ensure(self.files().iter().all(|file| (1..=ORDER_FILE_MAX).contains(&file.size)), "size", "1 byte to 320 MiB")
+    }
+
+    fn rule_subject(&self) -> Option<String> {
+        Some(self.name.to_string())
     }
 
     fn describe(&self, lines: &mut Vec<String>) {
@@ -380,7 +386,12 @@ impl OrderBody for DeleteStackData {
     const FLOW: Flow = Flow::Job;
     const ACTORS: &'static [Actor] = &[Actor::Node];
     const GIVES_ROOT: bool = false;
+    const PERMITTED_AS: Option<OrderKind> = Some(OrderKind::DeleteStackData);
     const CAN_RETRY: bool = false;
+
+    fn rule_subject(&self) -> Option<String> {
+        Some(self.name.to_string())
+    }
 
     fn describe(&self, lines: &mut Vec<String>) {
         lines.push(format!("PERMANENTLY DELETES stack {}, with its named volumes and its directory", self.name));

@@ -6,6 +6,7 @@ use crate::base::bounded::{List, OutOfBounds, ensure};
 use crate::base::digest::Digest;
 use crate::base::ids::NodeId;
 use crate::base::limits::RELEASE_ARCHIVE_MAX;
+use crate::base::order_kind::OrderKind;
 use crate::orders::body::{Actor, Flow, OrderBody, OrderFile};
 use crate::pki::manifest::{Architecture, ReleaseVersion};
 
@@ -48,6 +49,7 @@ impl OrderBody for UpdateAgent {
     const FLOW: Flow = Flow::Job;
     const ACTORS: &'static [Actor] = &[Actor::Node];
     const GIVES_ROOT: bool = true;
+    const PERMITTED_AS: Option<OrderKind> = Some(OrderKind::UpdateAgent);
     const HAS_FILES: bool = true;
 
     fn check_head(&self, _: &[NodeId], _: Option<&str>) -> Result<(), OutOfBounds> {

@@ -128,6 +128,7 @@ impl OrderBody for InstallUpdates {
     const FLOW: Flow = Flow::Job;
     const ACTORS: &'static [Actor] = &[Actor::Node];
     const GIVES_ROOT: bool = false;
+    const PERMITTED_AS: Option<OrderKind> = Some(OrderKind::InstallUpdates);
 
     fn check_head(&self, _: &[NodeId], _: Option<&str>) -> Result<(), OutOfBounds> {
         ensure(!self.exact || self.versions.is_some(), "exact", "only with versions")?;

@@ -28,7 +28,7 @@ const PUBLISH_DOCKER: &str = r#"
     POSTINST='install -D -t /usr/libexec/docker/cli-plugins /srv/docker/docker-compose' sample docker-compose 2.26.1
     publish"#;
 
-const WRITE_STACK: &str = r#"set -e; cd; mkdir -p shop/.docker; echo GREETING=hello >shop/.env
+pub(super) const WRITE_STACK: &str = r#"set -e; cd; mkdir -p shop/.docker; echo GREETING=hello >shop/.env
 echo "{\"auths\": {\"localhost:5000\": {\"auth\": \"$(printf ci:registry-password | base64)\"}}}" >shop/.docker/config.json
 cat >shop/compose.yaml <<'END'
 services:
@@ -41,13 +41,27 @@ services:
   worker: *service
 END"#;
 
-pub(super) fn play(_: &Lab, fleet: &mut Quickstart, screen: &Timeline) -> io::Result<()> {
+/// Gives `web-1` Docker and a registry, unless an earlier scene has.
+pub(super) fn install_docker_once(fleet: &Quickstart, screen: &Timeline) -> io::Result<()> {
+    if on_first_server(fleet, "test -e /usr/bin/docker").is_ok() {
+        return Ok(());
+    }
     copy_programs(fleet)?;
     on_first_server(fleet, &format!("DOCKERD='{DOCKERD}'\n{SAMPLE_PACKAGES}{PUBLISH_DOCKER}"))?;
     on_first_server(fleet, "echo 3 >/etc/lucia-test-stack-stable")?;
     show(screen, fleet.sign("luciactl stack install-runtime web-1")?, &["docker.io"])?;
     on_first_server(fleet, START_REGISTRY)?;
     on_first_server(fleet, IMPORT_IMAGE)?;
+    fleet
+        .as_owner(
+            "timeout 60 sh -c 'until luciactl --json nodes show web-1 | grep composeVersion; do sleep 0.5; done'",
+        )?
+        .finish()?;
+    Ok(())
+}
+
+pub(super) fn play(_: &Lab, fleet: &mut Quickstart, screen: &Timeline) -> io::Result<()> {
+    install_docker_once(fleet, screen)?;
     push_image(fleet, "trap exit TERM; echo version 1 says $GREETING; sleep 3600 & wait")?;
     fleet.as_owner(WRITE_STACK)?.finish()?;
     screen.print_entry(
@@ -55,11 +69,6 @@ pub(super) fn play(_: &Lab, fleet: &mut Quickstart, screen: &Timeline) -> io::Re
         "The image is in a registry that needs a password. Healthy takes 3 s here, instead of 10 s.",
     );
     show(screen, fleet.as_owner("cat ~/shop/compose.yaml")?, &[])?;
-    fleet
-        .as_owner(
-            "timeout 60 sh -c 'until luciactl --json nodes show web-1 | grep composeVersion; do sleep 0.5; done'",
-        )?
-        .finish()?;
     show(screen, fleet.sign("luciactl stack deploy ~/shop --node web-1")?, &["healthy"])?;
 
     push_image(fleet, "echo version 2 crashes; exit 3")?;
@@ -88,7 +97,7 @@ fn copy_programs(fleet: &Quickstart) -> io::Result<()> {
 }
 
 /// Pushes an image that runs `script`, and leaves the node's images as they were.
-fn push_image(fleet: &Quickstart, script: &str) -> io::Result<()> {
+pub(super) fn push_image(fleet: &Quickstart, script: &str) -> io::Result<()> {
     on_first_server(
         fleet,
         &format!(

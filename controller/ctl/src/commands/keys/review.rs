@@ -61,7 +61,9 @@ pub(super) async fn review_keys(session: &Session) -> Result<(), Failure> {
 
 fn is_orphaned(line: &StateLine, roster: &VerifiedRoster) -> bool {
     line.condition != StateCondition::Revoked
-        && signers_of(line).iter().any(|signer| signer.check_authorized(roster).is_err())
+        && signers_of(line)
+            .iter()
+            .any(|signer| !signer.may_still_sign(line.status.kind, roster, lucia_daemon::clock::now()))
 }
 
 fn orphaned_keys(fleet: &[NodeStates], roster: &VerifiedRoster) -> impl Iterator<Item = Proposal> + use<> {

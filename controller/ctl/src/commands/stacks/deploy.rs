@@ -222,7 +222,8 @@ impl<'a> ShownDeploy<'a> {
         if targets.count() == 0 {
             return Err(DeployError::NoNodes(name).into());
         }
-        let (readers, mut notes) = (Readers::fetch(client, me).await?, FormerNotes::load(me)?);
+        let (readers, mut notes) =
+            (Readers::fetch_for_stack(client, me, &name, targets.ids()).await?, FormerNotes::load(me)?);
         let last = fetch_last_revisions(client, &history, targets.ids(), &readers.own_key).await;
         if !known.is_disjoint(targets.ids()) {
             let noted = notes.env_files.get(&name).map(String::as_str);
@@ -381,12 +382,12 @@ pub(crate) async fn deploy_again(
     node: &NodeId,
 ) -> Result<Draft, Failure> {
     let client = &session.client;
-    let (trust, readers) = (trust::fetch_confirmed(client, me).await?, Readers::fetch(client, me).await?);
+    let (trust, nodes) = (trust::fetch_confirmed(client, me).await?, BTreeSet::from([node.clone()]));
+    let readers = Readers::fetch_for_stack(client, me, name, &nodes).await?;
     let FetchedRevision { id, files, is_partial, .. } = open_archive(name, deploy, archive, &readers.own_key)?;
     if is_partial {
         return Err(DeployError::Partial(name.clone()).into());
     }
-    let nodes = BTreeSet::from([node.clone()]);
     let hosts = fetch_rows(client, trust.register()?, &nodes).await?;
     require_docker(&hosts)?;
     show_changes(&files, None, true)?;

@@ -219,7 +219,8 @@ pub(super) async fn submit_change(
     if let StackAction::Restart(Some(service)) = &action {
         require_service(name, service, &chosen)?;
     }
-    let order = build_order(name, action, *timeout, &Readers::fetch(&session.client, me).await?, chosen.iter())?;
+    let readers = Readers::fetch_for_stack(&session.client, me, name, targets.ids()).await?;
+    let order = build_order(name, action, *timeout, &readers, chosen.iter())?;
     match &change {
         StackChange::Update { schedule, .. } => {
             return submit_or_schedule(session, me, &targets, schedule, &order, "").await;

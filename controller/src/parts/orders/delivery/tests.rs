@@ -3,10 +3,19 @@
 use super::*;
 use lucia_proto::orders::OrderKind;
 use lucia_proto::owners::freshness::FreshnessAnswer;
-use lucia_proto::test_support::OrderWorld;
+use lucia_proto::owners::owner::{Owner, Role};
+use lucia_proto::owners::rules::AccessRule;
+use lucia_proto::test_support::{OrderWorld, TestOwner, rule};
 
 fn caller(start: Option<&StartId>, kind: CallerKind, supported_kinds: SupportedKinds) -> HeartbeatCaller {
-    HeartbeatCaller { querying_start: start.cloned(), kind, supported_kinds, takes_labels: false, states_digest: None }
+    HeartbeatCaller {
+        querying_start: start.cloned(),
+        kind,
+        supported_kinds,
+        takes_labels: false,
+        takes_rules: true,
+        states_digest: None,
+    }
 }
 
 /// What an agent of this version carries out.
@@ -21,6 +30,42 @@ fn delivery_with_trust(world: &OrderWorld) -> DeliveryState {
     let (bundle, roster) = (Arc::new(world.bundle.clone()), Some(Arc::new(world.roster.clone())));
     delivery.set_trust(Some(Trust { bundle, roster }));
     delivery
+}
+
+#[test]
+fn rules_reach_only_new_agents_and_only_once() {
+    let mut world = OrderWorld::new(NOW);
+    let rules = (0..8).map(|number| AccessRule {
+        until: Some(NOW),
+        ..rule("restart-service:nginx.service,logs,stack:shop", &format!("frankfurt-{number}-*"))
+    });
+    let rules = Vec::from_iter(rules);
+    world.change_roster(|roster| {
+        let people = (0..32).map(|number| TestOwner::new("someone", 100 + 2 * number).entry(Role::Viewer));
+        let named = people.zip(0..).map(|(person, number)| Owner {
+            name: format!("person-{number}").parse().unwrap(),
+            keys: person.keys[..1].to_vec(),
+            rules: rules.clone(),
+            ..person
+        });
+        roster.owners = named.collect();
+    });
+    let mut delivery = delivery_with_trust(&world);
+    let mut reply = |roster_version, takes_rules| {
+        let report =
+            OrdersReport { bundle_version: 3, roster_version, freshness: None, outcomes: Vec::new(), states: None };
+        let caller = HeartbeatCaller { takes_rules, ..caller(None, CallerKind::Sole, all_kinds()) };
+        delivery.on_heartbeat(&world.node.node_id, &report, &caller, NOW, Duration::ZERO)
+    };
+    assert_eq!(
+        reply(0, true).roster.unwrap().verify(&world.bundle, &world.fleet).unwrap().roster().owners[31].rules,
+        rules
+    );
+    let for_old_agent = reply(0, false).roster.unwrap();
+    let payload = String::from_utf8_lossy(for_old_agent.parts().payload());
+    assert!(for_old_agent.rules().is_none() && !payload.contains("permitted") && !payload.contains(r#""rules""#));
+    assert!(for_old_agent.verify(&world.bundle, &world.fleet).is_err());
+    assert!(reply(world.roster.version(), true).is_empty());
 }
 
 #[test]

@@ -51,7 +51,7 @@ fn scenes_play_on_the_fleet_of_the_readme() {
                 continue;
             }
             // Its Docker is that of Debian 13, and Debian 12 has no Compose 2.
-            if scene.name == "stacks" && suite != Suite::Trixie {
+            if ["stacks", "permissions"].contains(&scene.name) && suite != Suite::Trixie {
                 continue;
             }
             play(&lab, &mut fleet, &screen).unwrap_or_else(|error| panic!("scene {}: {error}", scene.name));

@@ -34,6 +34,7 @@ const CHAPTERS: &[Chapter] = &[
     install_from_a_live_system,
     install_in_four_steps,
     people::add_owners,
+    super::permissions::change_rules,
     people::require_two_owners,
     people::use_sessions,
     people::use_tokens_and_passkeys,

@@ -14,6 +14,7 @@ mod opt_in;
 mod packages;
 mod patch_runs;
 mod people;
+mod permissions;
 mod provisioning;
 mod quick_start;
 mod reader;

@@ -1,0 +1,51 @@
+//! The guide on rules. The demo's scene `permissions` types its first and its last block.
+
+use lucia_qualification::quickstart::{Lab, Quickstart};
+
+use super::people::{FINGERPRINT_PROMPT, start_login};
+use super::reader::{Shell, block, finish, last_code, owner, root};
+use crate::fleet::{eventually, make_owner_keys_cheap_to_unlock, sh};
+
+pub(crate) fn change_rules(_: &Lab, fleet: &mut Quickstart) {
+    let (alice, site, oncall) = (owner(fleet), root(&fleet.site), Shell(&fleet.laptop, "oncall"));
+    let is_published =
+        |test: &str| eventually(&fleet.site, &format!("luciactl account owners >/root/rules; {test} /root/rules"));
+    sh(&fleet.laptop, "useradd -m oncall");
+    let (login, _, fingerprint) =
+        start_login(fleet, block("owners.md#add-an-owner-or-a-viewer").with("bob", "oncall"), oncall);
+    finish(block("permissions.md#add-a-colleague").start_next(site), &[(FINGERPRINT_PROMPT, &fingerprint)]);
+    finish(login, &[]);
+    make_owner_keys_cheap_to_unlock(fleet);
+    let save =
+        |name: &str, text: &str| alice.run(&format!("echo '{text}' >s.sh; luciactl orders script save {name} s.sh"));
+    save("clear-cache", "echo cleared");
+    save("other", "echo password");
+    alice.run("luciactl nodes label web-1 role=web --yes; luciactl nodes label web-2 role=spare --yes");
+
+    let mut change = block("permissions.md#change-their-rules");
+    assert!(finish(change.start_next(site), &[("Type yes: ", "yes")]).contains("| echo cleared"));
+    assert!(change.run(site).contains("script:clear-cache (sh, "));
+    is_published("grep -q 'script:clear-cache (sh, [0-9a-f]*)  '");
+    assert!(oncall.run("luciactl exec web-1 --script clear-cache --yes").contains("cleared"));
+    let others = last_code(&alice.run("luciactl exec web-1 --yes --no-wait -c 'echo password'"));
+    alice.run(&format!("luciactl orders result {others} --wait"));
+    for refused in [
+        "exec web-2 --script clear-cache --yes",
+        "exec web-1 --script other --yes",
+        "exec web-1 -c id --yes",
+        "reboot web-1 --yes",
+        "nodes label web-2 role=web --yes",
+        "orders script remove clear-cache",
+        &format!("orders result {others}"),
+    ] {
+        let shown = oncall.run(&format!("luciactl {refused} || echo status $?"));
+        assert!(shown.contains("status 77") && !shown.contains("password"), "{shown}");
+    }
+    assert!(!oncall.run("luciactl orders script list").contains("other"));
+    save("clear-cache", "echo changed");
+    assert!(!oncall.run("! luciactl exec web-1 --script clear-cache --yes").contains("echo changed"));
+
+    site.run("lucia-enrollment-worker owner withdraw oncall");
+    is_published("! grep -q permitted");
+    oncall.run("luciactl nodes; ! luciactl logs web-1 nginx");
+}
