@@ -1,7 +1,7 @@
 //! `roster.json` and `rules.json`: the newest roster, a mark that identifies it, and its rules.
 
 use lucia_proto::base::digest::Digest;
-use lucia_proto::owners::roster::{self, RosterError, SignedRoster, TakenRoster, VerifiedRoster};
+use lucia_proto::owners::roster::{self, RosterError, RulesText, SignedRoster, TakenRoster, VerifiedRoster};
 use lucia_proto::pki::bundle::VerifiedBundle;
 use serde::{Deserialize, Serialize};
 
@@ -19,6 +19,12 @@ struct StoredRoster {
     roster: Option<SignedRoster>,
 }
 
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct StoredRules {
+    rules: RulesText,
+}
+
 /// The node's current roster.
 #[derive(Debug, Default)]
 pub struct CurrentRoster {
@@ -32,7 +38,8 @@ impl CurrentRoster {
     #[must_use]
     pub fn load(state: &StateDir) -> Self {
         let stored: StoredRoster = state.read_json_or_ignore(StateFile::Roster).unwrap_or_default();
-        let roster = stored.roster.map(|roster| roster.with_rules(state.read_json_or_ignore(StateFile::Rules)));
+        let rules = state.read_json_or_ignore(StateFile::Rules).map(|StoredRules { rules }| rules);
+        let roster = stored.roster.map(|roster| roster.with_rules(rules));
         Self { stored: StoredRoster { roster, ..stored }, verified: None }
     }
 
@@ -44,7 +51,8 @@ impl CurrentRoster {
         let roster = self.stored.roster.as_ref();
         let alone = StoredRoster { roster: roster.map(|roster| roster.with_rules(None)), ..self.stored };
         state.replace_json_using_reserve(StateFile::Roster, &alone)?;
-        roster.and_then(SignedRoster::rules).map_or(Ok(()), |rules| state.replace_json(StateFile::Rules, rules))
+        let rules = roster.and_then(SignedRoster::rules).cloned();
+        rules.map_or(Ok(()), |rules| state.replace_json(StateFile::Rules, &StoredRules { rules }))
     }
 
     /// Returns the roster, if it is currently trusted.

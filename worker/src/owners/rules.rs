@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn new_rule_replaces_only_its_own_permissions_there() {
+    fn new_rule_replaces_only_its_own_permissions() {
         let at = UnixTime::from_secs;
         let until = |secs, rule: AccessRule| AccessRule { until: Some(at(secs)), ..rule };
         let old = [rule("logs,restart,script:a:sh:1", "web-*"), rule("restart", "db-1"), until(5, rule("exec", "*"))];

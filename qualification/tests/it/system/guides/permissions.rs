@@ -1,4 +1,4 @@
-//! The guide on rules. The demo's scene `permissions` types its first and its last block.
+//! The guide on rules. The demo's scene `permissions` also deploys with a key for CI.
 
 use lucia_qualification::quickstart::{Lab, Quickstart};
 
@@ -44,6 +44,12 @@ pub(crate) fn change_rules(_: &Lab, fleet: &mut Quickstart) {
     assert!(!oncall.run("luciactl orders script list").contains("other"));
     save("clear-cache", "echo changed");
     assert!(!oncall.run("! luciactl exec web-1 --script clear-cache --yes").contains("echo changed"));
+
+    site.run(&format!("umask 077; {}", block("permissions.md#give-ci-a-key").next_command()));
+    is_published("grep -q stack:shop");
+    std::fs::copy(fleet.site.root().join("root/ci.key"), fleet.laptop.root().join("root/ci.key")).unwrap();
+    assert!(root(&fleet.laptop).run("luciactl --key-file ci.key account").contains("ci, within the rules"));
+    site.run("lucia-enrollment-worker owner remove ci --yes");
 
     site.run("lucia-enrollment-worker owner withdraw oncall");
     is_published("! grep -q permitted");
