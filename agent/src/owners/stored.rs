@@ -1,7 +1,7 @@
-//! `roster.json`: the newest roster, and a mark that identifies it.
+//! `roster.json` and `rules.json`: the newest roster, a mark that identifies it, and its rules.
 
 use lucia_proto::base::digest::Digest;
-use lucia_proto::owners::roster::{self, RosterError, SignedRoster, TakenRoster, VerifiedRoster};
+use lucia_proto::owners::roster::{self, RosterError, RulesText, SignedRoster, TakenRoster, VerifiedRoster};
 use lucia_proto::pki::bundle::VerifiedBundle;
 use serde::{Deserialize, Serialize};
 
@@ -19,6 +19,12 @@ struct StoredRoster {
     roster: Option<SignedRoster>,
 }
 
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct StoredRules {
+    rules: RulesText,
+}
+
 /// The node's current roster.
 #[derive(Debug, Default)]
 pub struct CurrentRoster {
@@ -31,15 +37,22 @@ impl CurrentRoster {
     /// Loads the roster. If its file is missing or unreadable, the next roster replaces it.
     #[must_use]
     pub fn load(state: &StateDir) -> Self {
-        Self { stored: state.read_json_or_ignore(StateFile::Roster).unwrap_or_default(), verified: None }
+        let stored: StoredRoster = state.read_json_or_ignore(StateFile::Roster).unwrap_or_default();
+        let rules = state.read_json_or_ignore(StateFile::Rules).map(|StoredRules { rules }| rules);
+        let roster = stored.roster.map(|roster| roster.with_rules(rules));
+        Self { stored: StoredRoster { roster, ..stored }, verified: None }
     }
 
-    /// Writes the file.
+    /// Writes the files. After a crash between them the roster lacks its rules, and is fetched again.
     ///
     /// # Errors
     /// Any [`StateError`].
     pub fn write(&self, state: &StateDir) -> Result<(), StateError> {
-        state.replace_json_using_reserve(StateFile::Roster, &self.stored)
+        let roster = self.stored.roster.as_ref();
+        let alone = StoredRoster { roster: roster.map(|roster| roster.with_rules(None)), ..self.stored };
+        state.replace_json_using_reserve(StateFile::Roster, &alone)?;
+        let rules = roster.and_then(SignedRoster::rules).cloned();
+        rules.map_or(Ok(()), |rules| state.replace_json(StateFile::Rules, &StoredRules { rules }))
     }
 
     /// Returns the roster, if it is currently trusted.
@@ -59,7 +72,7 @@ impl CurrentRoster {
     pub fn reverify_with_bundle(&mut self, bundle: &VerifiedBundle, fleet: &Digest) {
         let warn = |error: &RosterError| tracing::warn!("rejected the saved roster: {error}");
         self.verified = self.stored.roster.as_ref().and_then(|signed| {
-            let checked = signed.verify(bundle, fleet);
+            let checked = signed.verify_even_without_rules(bundle, fleet);
             let checked = checked
                 .and_then(|verified| roster::accept_unless_rollback(self.stored.mark.as_ref(), verified, bundle));
             checked.inspect_err(warn).ok()
@@ -73,7 +86,10 @@ impl CurrentRoster {
     /// If `new` is older, or is a different roster with the same version.
     pub fn with_newer_roster(&self, new: VerifiedRoster, bundle: &VerifiedBundle) -> Result<Option<Self>, RosterError> {
         let new = roster::accept_unless_rollback(self.stored.mark.as_ref(), new, bundle)?;
-        if self.verified.as_ref() == Some(&new) {
+        let adds_nothing = |current: &VerifiedRoster| {
+            *current == new || (new.lacks_rules() && current.version_mark() == new.version_mark())
+        };
+        if self.verified.as_ref().is_some_and(adds_nothing) {
             return Ok(None);
         }
         let stored =
