@@ -58,12 +58,34 @@ function update() {
   redraw(by('warnings'), fresh);
 }
 
+const linesOf = (id) => by(id).value.split('\n').filter(Boolean);
+
+function readInputs() {
+  const environment = linesOf('environment').map((line) => {
+    const [, name, value] = line.match(/^([a-z_]\w{0,63})=(.*)$/is) ?? [];
+    if (!name) throw invalid(by('environment'), 'Write each variable as NAME=value, for example REGION=eu.');
+    return { name, value };
+  });
+  const given = Object.entries({ arguments: linesOf('arguments'), environment }).filter(([, list]) => list.length);
+  return given.length ? Object.fromEntries(given) : undefined;
+}
+
+// A repeated order must not lose anything that the form has no field for.
+function showInputs({ script, inputs: { arguments: words = [], environment = [], ...others } = {} }) {
+  const lines = { arguments: words, environment: environment.map(({ name, value }) => `${name}=${value}`) };
+  if (typeof script !== 'string' || Object.keys(others).length || Object.values(lines).flat().some((line) => /^$|[\r\n]/.test(line))) {
+    throw new Error('This form cannot repeat that order. Give it again with luciactl exec.');
+  }
+  for (const [id, list] of Object.entries(lines)) by(id).value = list.join('\n');
+}
+
 function showBody(itsKind, body) {
   if (by('restart-form')) {
     by('restart-form').elements.kind.value = itsKind;
     by('anyway').checked = Boolean(body.anyway);
     by('service').value = body.service ?? '';
   } else {
+    showInputs(body);
     showScript(body, body.script);
     by('user').value = body.account ?? 'root';
     by('timeout').value = body.timeoutSeconds;
@@ -193,7 +215,7 @@ export const ACTS = {
     for (const choice of all('[name=kind], #in-waves')) choice.addEventListener('change', update);
     return prefill();
   },
-  'run-form': () => order({ ...readScript(), timeoutSeconds: by('timeout').valueAsNumber, memoryMib: by('memory').valueAsNumber || undefined, account: by('user').value === 'root' ? undefined : by('user').value }),
+  'run-form': () => order({ ...readScript(), inputs: readInputs(), timeoutSeconds: by('timeout').valueAsNumber, memoryMib: by('memory').valueAsNumber || undefined, account: by('user').value === 'root' ? undefined : by('user').value }),
   'restart-form': () => order(kind() === 'restart' ? { anyway: by('anyway').checked } : { service: by('service').value.trim().replace(/(\.service)?$/, '.service') }),
   'so-far': soFar,
   'whole-output': saveWholeOutput,

@@ -15,8 +15,8 @@ use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::time::Clock as _;
 use lucia_proto::orders::join_tokens::JoinToken;
 use lucia_proto::orders::{
-    Exec, Interpreter, JoinTokenOrder, JoinTokenTerms, OrderId, OrderKind, ReleaseArchive, Script, StackAction,
-    StackDeploy, StackOrder, UpdateAgent,
+    Exec, Interpreter, JoinTokenOrder, JoinTokenTerms, OrderId, OrderKind, ReleaseArchive, Script, ScriptInputs,
+    StackAction, StackDeploy, StackOrder, UpdateAgent,
 };
 use lucia_proto::owners::application::Application;
 use lucia_proto::owners::owner_proof::{Method, OWNER_PROOF_HEADER, OwnerProof, OwnerRequest};
@@ -71,6 +71,7 @@ impl Signer {
             timeout_seconds: 60,
             memory_mib: None,
             account: None,
+            inputs: ScriptInputs::default(),
         };
         Ok(self
             .order(DraftForm { kind: OrderKind::Exec, nodes, body: serde_json::to_string(&exec)?, seen_labels: None })

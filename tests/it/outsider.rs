@@ -14,7 +14,7 @@ use lucia_proto::base::limits::{CHAIN_CERTIFICATES_MAX, CHAIN_PEM_MAX, ORDER_LIF
 use lucia_proto::base::pem;
 use lucia_proto::calls::Endpoint;
 use lucia_proto::node::report::{EnrollRequest, MachineCall, Purpose};
-use lucia_proto::orders::{Body, Draft, Exec, Interpreter, OrderHead, Script, SignedOrder, Terms};
+use lucia_proto::orders::{Body, Draft, Exec, Interpreter, OrderHead, Script, ScriptInputs, SignedOrder, Terms};
 use lucia_proto::owners::owner::OwnerId;
 use lucia_proto::pki::chain::Root;
 use lucia_proto::pki::csr;
@@ -122,6 +122,7 @@ impl Fleet {
             timeout_seconds: 10,
             memory_mib: None,
             account: None,
+            inputs: ScriptInputs::default(),
         });
         let head = OrderHead {
             kind: body.kind(),

@@ -8,6 +8,7 @@ mod cgroup;
 pub(super) mod download;
 pub mod files;
 pub mod health;
+pub(super) mod mask;
 pub mod process;
 pub mod progress;
 pub mod signers;

@@ -92,6 +92,8 @@ pub(crate) struct OwnerIdentity {
     release: OnceLock<LocalRelease>,
     /// Likewise, the archive of the stack whose files this run has shown last.
     revision: std::sync::Mutex<Option<Arc<LocalFile>>>,
+    /// The secrets of a script, which this run has encrypted.
+    secrets: OnceLock<LocalFile>,
     /// Whether this key has applied to join the roster.
     has_applied: bool,
     pub(crate) key: OwnerSigner,
@@ -136,6 +138,7 @@ impl OwnerIdentity {
             trust: None.into(),
             release: OnceLock::new(),
             revision: None.into(),
+            secrets: OnceLock::new(),
             has_applied,
             root,
             key,
@@ -170,9 +173,14 @@ impl OwnerIdentity {
         *self.revision.lock().unwrap_or_else(PoisonError::into_inner) = Some(archive.into());
     }
 
+    /// Has `secrets` uploaded with the order that names them.
+    pub(crate) fn accept_secrets_file(&self, secrets: LocalFile) {
+        self.secrets.get_or_init(|| secrets);
+    }
+
     pub(crate) fn check_files<'a>(&'a self, draft: &'a ParsedDraft<'a>) -> Result<HashedDraft<'a>, ReleaseError> {
         let revision = self.revision.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        HashedDraft::check(draft, self.release.get(), revision)
+        HashedDraft::check(draft, self.release.get(), revision).map(|hashed| hashed.with_secrets(self.secrets.get()))
     }
 
     /// Returns whether this key has applied but has not been seen in the roster yet.

@@ -5,6 +5,7 @@ pub(crate) mod fingerprint;
 pub(crate) mod follow;
 pub(crate) mod job_targets;
 pub(crate) mod named_nodes;
+pub(crate) mod node_keys;
 pub(crate) mod order;
 pub(crate) mod remains;
 pub(crate) mod rollout;

@@ -64,6 +64,11 @@ impl Output {
     }
 }
 
+/// Returns rows in the shape of every list: an object, with an array that is named after them.
+pub(crate) fn as_list<'a, T>(name: &'static str, rows: &'a [T]) -> BTreeMap<&'static str, &'a [T]> {
+    BTreeMap::from([(name, rows)])
+}
+
 pub(crate) fn to_json<T: Serialize>(view: &T) -> Result<String, Failure> {
     Ok(json::to_string(view).map_err(malformed_response)?)
 }

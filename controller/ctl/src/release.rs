@@ -11,7 +11,7 @@ use lucia_people::api::agents::short_release_id;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::RELEASE_ARCHIVE_MAX;
 use lucia_proto::base::text::{error_chain, escape, format_bytes};
-use lucia_proto::orders::{Body, OrderFile, OrderKind, ParsedDraft, ReleaseArchive, UpdateAgent};
+use lucia_proto::orders::{Body, Exec, OrderFile, OrderKind, ParsedDraft, ReleaseArchive, ScriptInputs, UpdateAgent};
 use lucia_proto::pki::key::VerificationCode;
 use lucia_proto::pki::manifest::{Architecture, PROGRAM, Release, ReleaseVersion};
 
@@ -119,6 +119,7 @@ pub(crate) struct HashedDraft<'a> {
     draft: &'a ParsedDraft<'a>,
     archives: Vec<&'a LocalArchive>,
     revision: Option<Arc<LocalFile>>,
+    secrets: Option<&'a LocalFile>,
 }
 
 impl<'a> HashedDraft<'a> {
@@ -128,11 +129,15 @@ impl<'a> HashedDraft<'a> {
         release: Option<&'a LocalRelease>,
         revision: Option<Arc<LocalFile>>,
     ) -> Result<Self, ReleaseError> {
-        let (code, named) = (draft.verification_code(), draft.body().files());
+        let (code, mut named) = (draft.verification_code(), draft.body().files());
+        // Only the nodes can read a script's secrets, so there is nothing for a signer to check.
+        if let Body::Exec(Exec { inputs: ScriptInputs { secrets: Some(_), .. }, .. }) = draft.body() {
+            named.remove(0);
+        }
         let revision = revision
             .filter(|file| matches!(draft.head().kind, OrderKind::Stack | OrderKind::Exec) && named == [file.listed]);
         if named.is_empty() || revision.is_some() {
-            return Ok(Self { draft, archives: Vec::new(), revision });
+            return Ok(Self { draft, archives: Vec::new(), revision, secrets: None });
         }
         let (Body::UpdateAgent(update), Some(local)) = (draft.body(), release) else {
             return Err(ReleaseError::Needed(code));
@@ -142,7 +147,12 @@ impl<'a> HashedDraft<'a> {
             return Err(ReleaseError::OtherVersion(code, ordered, local.path.clone(), found));
         }
         let archives = local.find_all(update).ok_or_else(|| ReleaseError::Mismatch(code, local.path.clone()))?;
-        Ok(Self { draft, archives, revision: None })
+        Ok(Self { draft, archives, revision: None, secrets: None })
+    }
+
+    /// Adds the secrets that this run has encrypted, if the draft names them.
+    pub(crate) fn with_secrets(self, secrets: Option<&'a LocalFile>) -> Self {
+        Self { secrets: secrets.filter(|file| self.draft.body().files().contains(&file.listed)), ..self }
     }
 
     /// Returns a line per file for the screen, in place of its hashes.
@@ -158,7 +168,7 @@ impl<'a> HashedDraft<'a> {
     }
 
     pub(crate) fn files(&self) -> impl Iterator<Item = &LocalFile> {
-        self.archives.iter().map(|archive| &archive.file).chain(self.revision.as_deref())
+        self.archives.iter().map(|archive| &archive.file).chain(self.revision.as_deref()).chain(self.secrets)
     }
 }
 

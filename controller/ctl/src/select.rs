@@ -1,5 +1,6 @@
-//! Chooses the nodes of an order by name and by label.
+//! Chooses the nodes of an order by name, by pattern and by label.
 
+pub(crate) mod filter;
 pub(crate) mod find;
 pub(crate) mod hostnames;
 pub(crate) mod prefix;
@@ -18,6 +19,7 @@ use crate::client::Client;
 use crate::output::print_note;
 use crate::output::text::abbreviated_list;
 use crate::problem::{Failure, NOT_FOUND, USAGE, problems};
+use crate::select::filter::{FilterError, LabelConditions, NodeFilter};
 use crate::select::find::{matches_name_id_or_code, node_by_id_prefix};
 use crate::select::registered::{RegisterLookupError, fetch_rows, fetch_unconfirmed_labels, find_registered};
 
@@ -25,8 +27,6 @@ problems! {
     /// Why no nodes were chosen.
     pub(crate) enum SelectionError {
         UnknownNode(text: String) = "not_found", NOT_FOUND, ["unknown node \"{}\"", escape(text)], ["see luciactl nodes"];
-        NoMatch(labels: Labels) = "not_found", NOT_FOUND, ["no node has the label {labels}"],
-            ["see luciactl nodes, or set it with luciactl nodes label NODE {labels}"];
         NoNodes = "not_found", NOT_FOUND, ["the fleet has no nodes"], ["add one with luciactl nodes add USER@HOST"];
         AllLeaving = "not_found", NOT_FOUND, ["every chosen node is leaving the fleet"], ["see luciactl nodes"];
         Unconfirmed(nodes: String) = "label_unconfirmed", USAGE, ["no owner has signed the labels of {nodes} yet."],
@@ -41,23 +41,55 @@ problems! {
 // The arguments that choose nodes, the same in every command. A doc comment here would become their help.
 #[derive(Debug, Default, Args)]
 pub(crate) struct NodeChoice {
-    /// The nodes, by hostname, id or verification code. Separate several with commas.
+    /// The nodes, by hostname, id, verification code, or a pattern such as 'web-*'. Separate several with commas.
     #[arg(value_name = "NODES")]
     pub(crate) nodes: Vec<String>,
     /// The same as NODES. Can be repeated.
     #[arg(long, value_name = "NODE", value_delimiter = ',')]
     pub(crate) node: Vec<String>,
-    /// Choose the nodes that have this label. Repeat it to require several labels.
+    /// Choose the nodes that have this label, or with KEY!=VALUE those that lack it. Several, and a pattern, must all match.
     #[arg(long, value_name = "KEY=VALUE")]
-    pub(crate) label: Vec<LabelSelector>,
+    pub(crate) label: Vec<LabelConditions>,
     /// Choose every node.
     #[arg(long, conflicts_with = "label")]
     pub(crate) all: bool,
 }
 
 impl NodeChoice {
+    fn words(&self) -> impl Iterator<Item = String> {
+        self.nodes.iter().flat_map(|list| list.split(',')).map(str::to_owned).chain(self.node.clone())
+    }
+
+    fn patterns(&self) -> Vec<String> {
+        self.words().filter(|word| word.contains('*')).collect()
+    }
+
+    /// Returns the nodes that are named in full. They are chosen whatever the filter says.
     pub(crate) fn node_names(&self) -> Vec<String> {
-        self.nodes.iter().flat_map(|list| list.split(',')).map(str::to_owned).chain(self.node.clone()).collect()
+        self.words().filter(|word| !word.contains('*')).collect()
+    }
+
+    /// Returns the name, if the choice is nothing but one name.
+    pub(crate) fn single_name(&self) -> Option<String> {
+        <[String; 1]>::try_from(self.node_names()).ok().filter(|_| !self.has_filter()).map(|[name]| name)
+    }
+
+    pub(crate) fn has_filter(&self) -> bool {
+        !self.label.is_empty() || !self.patterns().is_empty()
+    }
+
+    fn filter(&self) -> Result<Option<NodeFilter>, FilterError> {
+        NodeFilter::new(self.patterns(), &self.label)
+    }
+
+    /// Returns the labels that nodes must have, unless there are none, or the filter asks for more.
+    pub(crate) fn plain_labels(&self) -> Option<Labels> {
+        merge_selectors(self.filter().ok()??.as_plain_labels()?).ok()
+    }
+
+    /// Returns whether a node could be chosen that no owner has named or labeled.
+    pub(crate) fn takes_unlabeled_nodes(&self) -> bool {
+        self.all || matches!(self.filter(), Ok(Some(filter)) if !filter.requires_label())
     }
 
     pub(crate) const fn is_empty(&self) -> bool {
@@ -78,14 +110,37 @@ impl NodeChoice {
     /// Selects nodes for reading. An empty choice selects every node.
     pub(crate) async fn select_for_reading(&self, client: &Client) -> Result<Vec<NodeLine>, Failure> {
         let mut fleet = client.fetch_nodes().await?.nodes;
-        let names = if self.all { Vec::new() } else { self.node_names() };
-        let mut chosen =
-            names.iter().map(|name| resolve_for_reading(&fleet, name)).collect::<Result<BTreeSet<_>, _>>()?;
-        if !self.label.is_empty() {
-            chosen.extend(labeled_nodes(client, &self.label).await?);
-        }
-        fleet.retain(|node| chosen.is_empty() || chosen.contains(&node.node_id));
+        let reads_labels = !self.label.is_empty();
+        let labels = if reads_labels { client.fetch_labels().await? } else { BTreeMap::new() };
+        self.retain_chosen(&mut fleet, &labels)?;
         Ok(fleet)
+    }
+
+    /// Like [`Self::select_for_reading`], with lists that the caller has fetched.
+    pub(crate) fn retain_chosen(
+        &self,
+        fleet: &mut Vec<NodeLine>,
+        labels: &BTreeMap<NodeId, Labels>,
+    ) -> Result<(), Failure> {
+        if self.all || self.is_empty() {
+            return Ok(());
+        }
+        let mut chosen: BTreeSet<_> =
+            self.node_names().iter().map(|name| resolve_for_reading(fleet, name)).collect::<Result<_, _>>()?;
+        if let Some(filter) = self.filter()? {
+            let nodes = fleet.iter().map(|node| (node.node_id.clone(), &node.hostname, labels.get(&node.node_id)));
+            chosen.extend(filter.choose(nodes)?);
+        }
+        fleet.retain(|node| chosen.contains(&node.node_id));
+        Ok(())
+    }
+
+    /// Returns the nodes that the patterns and labels choose, for reading. Without those, it is empty.
+    pub(crate) async fn fetch_filtered(&self, client: &Client) -> Result<BTreeSet<NodeId>, Failure> {
+        let Some(filter) = self.filter()? else { return Ok(BTreeSet::new()) };
+        let labels = if filter.reads_labels() { client.fetch_labels().await? } else { BTreeMap::new() };
+        let fleet = client.fetch_nodes().await?.nodes;
+        Ok(filter.choose(fleet.iter().map(|node| (node.node_id.clone(), &node.hostname, labels.get(&node.node_id))))?)
     }
 }
 
@@ -145,18 +200,15 @@ impl Selection {
         };
         let typed = choice.node_names().iter().map(resolve).collect::<Result<Vec<_>, _>>()?;
         let mut nodes: BTreeSet<_> = typed.iter().cloned().collect();
-        let (wanted, eligible) =
-            (merge_selectors(&choice.label)?, register.nodes.iter().filter(|node| is_eligible(node)));
+        let eligible = register.nodes.iter().filter(|node| is_eligible(node));
         if choice.all {
             nodes.extend(eligible.map(RegisteredNode::id));
             nodes.first().ok_or(SelectionError::NoNodes)?;
-        } else if !wanted.is_empty() {
-            refuse_unconfirmed_match(client, register, &wanted).await?;
-            let has_labels =
-                |node: &&RegisteredNode| node.labels.as_ref().is_some_and(|labels| has_all_labels(labels, &wanted));
-            let mut matching = eligible.filter(has_labels).peekable();
-            matching.peek().ok_or_else(|| SelectionError::NoMatch(wanted.clone()))?;
-            nodes.extend(matching.map(RegisteredNode::id));
+        } else if let Some(filter) = choice.filter()? {
+            if filter.reads_labels() {
+                refuse_unconfirmed_match(client, register, &filter).await?;
+            }
+            nodes.extend(filter.choose(eligible.map(|node| (node.id(), &node.hostname, node.labels.as_ref())))?);
         }
         Ok(Self { nodes, typed })
     }
@@ -184,10 +236,12 @@ impl Selection {
     }
 }
 
-/// An order would otherwise run on only some of the nodes that lists show with this label.
-async fn refuse_unconfirmed_match(client: &Client, register: &Register, wanted: &Labels) -> Result<(), Failure> {
+/// An order would otherwise run on other nodes than lists show for these labels.
+async fn refuse_unconfirmed_match(client: &Client, register: &Register, filter: &NodeFilter) -> Result<(), Failure> {
     let unconfirmed = fetch_unconfirmed_labels(client, register).await?;
-    let matching = unconfirmed.iter().filter(|(_, labels)| has_all_labels(labels, wanted));
+    let matching = unconfirmed.iter().filter(|(node, labels)| {
+        filter.matches(&node.hostname, labels) || filter.matches(&node.hostname, &Labels::default())
+    });
     match abbreviated_list(matching.map(|(node, _)| &node.hostname), false) {
         Some(names) => Err(SelectionError::Unconfirmed(names).into()),
         None => Ok(()),
@@ -198,19 +252,8 @@ pub(crate) fn merge_selectors(selectors: &[LabelSelector]) -> Result<Labels, Sel
     selectors.iter().map(ToString::to_string).collect::<Vec<_>>().join(",").parse().map_err(SelectionError::Invalid)
 }
 
-/// Returns the nodes that have all of these labels, for reading. There is at least one.
-pub(crate) async fn labeled_nodes(client: &Client, selectors: &[LabelSelector]) -> Result<BTreeSet<NodeId>, Failure> {
-    let wanted = merge_selectors(selectors)?;
-    let mut matching = client.fetch_labels().await?;
-    matching.retain(|_, labels| has_all_labels(labels, &wanted));
-    if matching.is_empty() {
-        return Err(SelectionError::NoMatch(wanted).into());
-    }
-    Ok(matching.into_keys().collect())
-}
-
 /// Returns the node that the controller lists under this hostname, id or code.
-pub(crate) fn resolve_by_name(fleet: &[NodeLine], name_or_id: &str) -> Result<NodeId, SelectionError> {
+fn resolve_by_name(fleet: &[NodeLine], name_or_id: &str) -> Result<NodeId, SelectionError> {
     let found = fleet.iter().find(|node| matches_name_id_or_code(node, name_or_id));
     found.map(|node| node.node_id.clone()).ok_or_else(|| SelectionError::UnknownNode(name_or_id.to_owned()))
 }
@@ -219,10 +262,6 @@ pub(crate) fn resolve_by_name(fleet: &[NodeLine], name_or_id: &str) -> Result<No
 pub(crate) fn resolve_for_reading(fleet: &[NodeLine], name_or_prefix: &str) -> Result<NodeId, Failure> {
     resolve_by_name(fleet, name_or_prefix)
         .or_else(|unknown| Ok(node_by_id_prefix(fleet, name_or_prefix)?.ok_or(unknown)?))
-}
-
-fn has_all_labels<K: Ord, V: PartialEq>(labels: &BTreeMap<K, V>, wanted: &BTreeMap<K, V>) -> bool {
-    wanted.iter().all(|(key, value)| labels.get(key) == Some(value))
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ use lucia_proto::base::names::Hostname;
 use lucia_proto::base::text::{escape, pluralize};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::owner_queue::Outcome;
-use lucia_proto::orders::{Actor, Body, OrderCode, OrderId, OrderKind, ParsedDraft};
+use lucia_proto::orders::{Actor, Body, OrderCode, OrderId, OrderKind, ParsedDraft, ScriptInputs};
 use lucia_proto::owners::owner::{KeyUse, OwnerId, OwnerKey, Role};
 use lucia_proto::owners::policy::Rule;
 use lucia_proto::owners::roster::Roster;
@@ -52,6 +52,12 @@ pub(super) fn describe_state_and_next_step(line: &DraftLine) -> String {
     line.describe_next_step().map_or_else(|| line.describe(), |next| format!("{} {next}", line.describe()))
 }
 
+/// The form has one line for each argument and variable, and skips empty ones.
+fn fits_form(inputs: &ScriptInputs) -> bool {
+    let mut texts = inputs.arguments.iter().chain(inputs.environment.iter().map(|variable| &variable.value));
+    texts.all(|text| !text.contains(['\n', '\r'])) && !inputs.arguments.iter().any(String::is_empty)
+}
+
 #[derive(Template)]
 #[template(path = "order.html")]
 pub(crate) struct OrderPage<'a> {
@@ -60,6 +66,8 @@ pub(crate) struct OrderPage<'a> {
     headlines: ScriptHeadlines,
     /// The link to the form for the same job.
     form_link: Option<String>,
+    /// Whether it is a script whose output is encrypted.
+    is_private: bool,
     gone: Vec<RemovedNodeRow>,
     /// All of its nodes were removed.
     nobody_left: bool,
@@ -201,13 +209,14 @@ impl<'a> OrderPage<'a> {
                 Some(format!("/updates#scope={}&held-too={}", install.scope, install.held_too))
             }
             Body::Restart(restart) if !restart.steps.is_default() => None,
-            Body::Exec(_) if !has_files => Some(format!("/run#again={}", line.code)),
+            Body::Exec(exec) if !has_files && fits_form(&exec.inputs) => Some(format!("/run#again={}", line.code)),
             Body::Restart(_) | Body::RestartService(_) => Some(format!("/restart#again={}", line.code)),
             _ => None,
         };
         Self {
             order: line,
             form_link,
+            is_private: matches!(read.body(), Body::Exec(exec) if exec.inputs.is_private()),
             gone: line.gone.iter().map(|gone| RemovedNodeRow::new(gone, now)).collect(),
             nobody_left: line.state == DraftState::NobodyLeft,
             waits: line.state == DraftState::Drafted,

@@ -192,6 +192,8 @@ mod system {
         browser.click("[data-act=check-shown]");
         browser.wait_for_text("update lucia-node-agent");
         assert!(element_text(&browser, "warnings").contains(&format!("for {}:", old.node.hostname)));
+        browser.type_in("#arguments", "--force\ntwo words\n");
+        browser.type_in("#environment", "REGION=e=u");
         take_screenshots(&browser, "run");
         let (code, view) = submit(&site, &world, &browser);
         let Body::Exec(exec) = view.draft.parse().unwrap().body().clone() else { panic!("another kind") };
@@ -199,6 +201,8 @@ mod system {
             (exec.script.inline_text().unwrap(), exec.interpreter, exec.user()),
             (SCRIPT, Interpreter::Bash, "root")
         );
+        let environment = json!([{"name": "REGION", "value": "e=u"}]);
+        assert_eq!(json!(exec.inputs), json!({"arguments": ["--force", "two words"], "environment": environment}));
         browser.wait_for_text("update lucia-node-agent");
         take_screenshots(&browser, "unsigned");
 

@@ -427,6 +427,16 @@ pub const RESTART_LIFETIME: Duration = Duration::from_secs(3600);
 pub const SCRIPT_MAX: usize = 16 * 1024;
 /// Bytes of a script that an order names by its hash.
 pub const SCRIPT_FILE_MAX: usize = 1024 * 1024;
+/// Arguments of a script.
+pub const SCRIPT_ARGUMENTS_MAX: usize = 256;
+/// Variables that an order sets for a script, and as many secrets.
+pub const SCRIPT_VARIABLES_MAX: usize = 64;
+/// Bytes of a secret, at least. A shorter one could be told from where it is masked.
+pub const SECRET_BYTES_MIN: usize = 4;
+/// Bytes of all secrets of a script.
+pub const SECRETS_BYTES_MAX: usize = 64 * 1024;
+/// Bytes of a private script or of secrets, once they are encrypted for the most nodes.
+pub const SCRIPT_ENVELOPE_MAX: u64 = 8 << 20;
 /// Seconds that a script may run, if the node's policy allows that.
 pub const SCRIPT_SECONDS_MAX: u32 = 86_400;
 /// Seconds that a script may run unless the node's policy says otherwise.

@@ -115,6 +115,7 @@ pub fn supported_features() -> Features {
         FAULTS,
         LOG_SEARCH,
         WHOLE_OUTPUT,
+        crate::orders::SCRIPT_INPUTS,
         crate::node::updates::PACKAGE_LIST,
         crate::node::updates::PATCH_RUNS,
         crate::node::packages::INSTALLED_PACKAGES,

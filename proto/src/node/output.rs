@@ -1,10 +1,15 @@
 //! A job's output: the first and the last 16 KiB, stored raw and escaped for display.
 
 use serde::{Deserialize, Serialize};
+use zeroize::Zeroizing;
 
 use crate::base::bytes::Base64;
 use crate::base::limits::OUTPUT_PART_MAX;
 use crate::base::text::{escape_bytes, pluralize};
+use crate::orders::OrderId;
+use crate::pki::envelope::Recipient;
+use crate::pki::key::PrivateKey;
+use crate::stacks::log::EncryptedLog;
 
 /// Standard output and standard error of a job, in the order they were written.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,6 +47,25 @@ impl JobOutput {
     #[must_use]
     pub fn escaped_text(&self) -> String {
         escape_output(&self.unescaped_bytes())
+    }
+
+    /// Encrypts it for the readers of a private script. `seed` must be 32 fresh random bytes.
+    #[must_use]
+    pub fn seal(&self, order: OrderId, readers: &[Recipient], seed: &Zeroizing<[u8; 32]>) -> Option<EncryptedLog> {
+        let lengths = [self.omitted_bytes, self.head.len() as u64].map(u64::to_be_bytes);
+        let contents = [lengths.as_flattened(), &self.head, &self.tail].concat();
+        EncryptedLog::seal_for(&format!("output {order}"), &contents, readers, seed)
+    }
+
+    /// Decrypts what [`JobOutput::seal`] returned, unless it is for other keys or of another order.
+    #[must_use]
+    pub fn unseal(sealed: &EncryptedLog, order: OrderId, reader: &PrivateKey) -> Option<Self> {
+        let contents = sealed.open_for(&format!("output {order}"), reader)?;
+        let (omitted, rest) = contents.split_first_chunk()?;
+        let (head_length, rest) = rest.split_first_chunk()?;
+        let (head, tail) = rest.split_at_checked(u64::from_be_bytes(*head_length).try_into().ok()?)?;
+        let omitted_bytes = u64::from_be_bytes(*omitted);
+        Some(Self { head: Base64::truncated(head), omitted_bytes, tail: Base64::truncated(tail) })
     }
 
     /// Returns whether `whole` has this output's start, end and length.
@@ -131,6 +155,19 @@ mod tests {
                     expected.1 > 0
                 );
             }
+        }
+    }
+
+    #[test]
+    fn private_output_opens_for_its_readers_and_order() {
+        use crate::test_support::key;
+        let readers = Vec::from_iter((1..=64).map(|number| Recipient::of_own_key(&key(number))));
+        let [order, other] = ["1", "2"].map(OrderId::from_head_json);
+        for printed in [output(b"", 1), output("€".repeat(20_000).as_bytes(), 999), output(&[7; 32_768], 999)] {
+            let sealed = printed.seal(order, &readers, &[7; 32].into()).unwrap();
+            let opened = [(order, 64), (order, 65), (other, 64)];
+            let opened = opened.map(|(order, reader)| JobOutput::unseal(&sealed, order, &key(reader)));
+            assert_eq!(opened, [Some(printed), None, None]);
         }
     }
 

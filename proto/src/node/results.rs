@@ -47,7 +47,7 @@ pub struct JobResult {
     pub output: JobOutput,
     /// What `install-updates` changed.
     pub updates: Option<Box<UpdatesResult>>,
-    /// What Compose printed, if a `stack` order failed.
+    /// What Compose printed, if a `stack` order failed, or the output of a private script.
     pub log: Option<Box<EncryptedLog>>,
 }
 

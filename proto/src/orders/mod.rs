@@ -68,6 +68,9 @@ pub use kinds::restart::Restart;
 pub use kinds::restart_service::{BadServiceName, RestartService, ServiceName};
 pub use kinds::run_steps::{RunSteps, StepScript};
 pub use kinds::schedule::{RepeatedJob, ScheduleOrder, SchedulePlan, ScheduleStop, ScheduleWaves, ScheduledJob};
+pub use kinds::script_inputs::{
+    BadVariableName, SCRIPT_INPUTS, ScriptInputs, ScriptSecrets, ScriptVariable, VariableName,
+};
 pub use kinds::ssh_key::{
     BadPlainSshKey, GrantKey, KeySet, LabelledKey, PlainSshKey, RevokeKey, SshKeyOrder, ssh_key_subject,
 };

@@ -12,6 +12,7 @@ mod contract;
 mod jobs;
 mod memory;
 mod passkey;
+mod script_inputs;
 mod state;
 mod text;
 

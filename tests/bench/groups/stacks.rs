@@ -121,7 +121,9 @@ fn measure_idle_agent(fleet: &Quickstart, server: &Node, size: Size, figures: &m
 
 /// Counts the stacks that are reported as healthy, with all services of an idle stack.
 fn count_healthy_stacks(fleet: &Quickstart) -> Result<usize, Failure> {
-    let nodes: Vec<NodeStacks> = serde_json::from_str(&fleet.site.shell("luciactl --json stack list")?)?;
+    let mut list: serde_json::Value = serde_json::from_str(&fleet.site.shell("luciactl --json stack list")?)?;
+    let nodes: Vec<NodeStacks> =
+        serde_json::from_value(list.get_mut("nodes").map(serde_json::Value::take).unwrap_or_default())?;
     let stacks = nodes.iter().flat_map(|node| node.stacks.iter());
     Ok(stacks.filter(|stack| stack.state == StackState::Healthy && stack.services.count == IDLE_SERVICES).count())
 }

@@ -7,8 +7,8 @@ use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::{
     Actor, Admit, Body, CloneDecision, Decision, Draft, Exec, GrantKey, Interpreter, OrderCode, OrderHead, OrderKind,
-    OrderSample, OrderSignature, ReleaseLapse, RemoveIdentity, RenameNode, Script, SignedOrder, SshKeyOrder, Terms,
-    passkey_challenge,
+    OrderSample, OrderSignature, ReleaseLapse, RemoveIdentity, RenameNode, Script, ScriptInputs, SignedOrder,
+    SshKeyOrder, Terms, passkey_challenge,
 };
 use lucia_proto::owners::owner::PageOrigin;
 use lucia_proto::owners::owner_proof::{Method, OwnerProof, OwnerRequest};
@@ -169,6 +169,7 @@ pub(super) fn body(kind: OrderKind, node: &TestNode, now: UnixTime, ssh_key: &st
                 timeout_seconds: 60,
                 memory_mib: None,
                 account: None,
+                inputs: ScriptInputs::default(),
             })
         }
         OrderKind::ExecStop

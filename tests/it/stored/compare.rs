@@ -22,6 +22,9 @@ const RENAMED: &[(&str, &str)] = &[
     ("luciactl whoami", "luciactl account whoami"),
 ];
 
+/// A part of a command that printed a bare array, and the member that has this array today.
+const WRAPPED: &[(&str, &str)] = &[("luciactl agents", "agents"), ("luciactl stack ", "nodes")];
+
 /// A part of today's command, and a place in its output. `*` stands for any one step.
 pub(crate) type Place<'a> = (&'a str, &'a str);
 
@@ -98,7 +101,12 @@ pub(crate) fn assert_listings(release: &Path, file: &str, exempt: &[Place<'_>], 
         let is_exempt =
             |place: &str| exempt.iter().any(|(part, pattern)| command.contains(part) && is_within(place, pattern));
         let mut differences = Vec::new();
-        find_differences("", &parse(&old), Some(&parse(&new)), &mut differences);
+        let (old, mut today) = (parse(&old), parse(&new));
+        if let Some((_, member)) = WRAPPED.iter().find(|(part, _)| command.contains(part) && old["json"][0].is_array())
+        {
+            today["json"][0] = today["json"][0][member].take();
+        }
+        find_differences("", &old, Some(&today), &mut differences);
         differences.retain(|(place, _)| !is_exempt(place));
         if !differences.is_empty() {
             report += &format!("{command}\n{}", new.errors);

@@ -14,7 +14,7 @@ use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::ORDER_LIFETIME_MAX;
 use lucia_proto::base::time::Clock as _;
 use lucia_proto::node::results::JobResult;
-use lucia_proto::orders::{Body, Draft, Exec, Interpreter, OrderHead, Script, SshKeyOrder, Terms};
+use lucia_proto::orders::{Body, Draft, Exec, Interpreter, OrderHead, Script, ScriptInputs, SshKeyOrder, Terms};
 use lucia_proto::owners::owner::Role;
 use lucia_proto::owners::owner_proof::{Method, OWNER_PROOF_HEADER, OwnerProof, OwnerRequest};
 use lucia_proto::pki::key::PrivateKey;
@@ -129,6 +129,7 @@ impl World {
             timeout_seconds: seconds + 1,
             memory_mib: None,
             account: None,
+            inputs: ScriptInputs::default(),
         });
         self.draft_one_off(owner, &machine.id(), &body, number)
     }

@@ -47,7 +47,7 @@ pub struct JobFile {
     /// What `install-updates` changed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub updates: Option<Box<UpdatesResult>>,
-    /// What Compose printed, if a `stack` order failed.
+    /// What Compose printed, if a `stack` order failed, or the output of a private script.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub log: Option<Box<EncryptedLog>>,
     /// Whether it has begun a change that it must finish, even if its order is no longer allowed.

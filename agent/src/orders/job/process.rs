@@ -7,11 +7,13 @@ use std::time::Duration;
 
 use lucia_daemon::clock::SystemClock;
 use lucia_daemon::failure::{Failure, OrFailed as _};
+use lucia_daemon::random;
 use lucia_proto::base::time::Clock as _;
 use lucia_proto::node::heartbeat::Message;
 use lucia_proto::node::output::{JobOutput, OutputBuffer};
 use lucia_proto::node::results::{JobEnd, JobSummary};
 use lucia_proto::node::updates::UpdatesResult;
+use lucia_proto::pki::envelope::Recipient;
 use lucia_proto::stacks::log::EncryptedLog;
 use nix::sys::signal::Signal::{SIGCONT, SIGKILL, SIGTERM};
 use tokio::io::AsyncReadExt as _;
@@ -21,6 +23,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::cgroup::JobCgroup;
 use super::files::{JobFile, JobFiles, JobStart};
+use super::mask::SecretMask;
 use super::progress::{RunProgress, RunStep};
 use super::whole_output::OutputRecorder;
 use crate::host::boot;
@@ -64,6 +67,8 @@ pub struct JobProcess {
     files: JobFiles,
     file: JobFile,
     output: OutputBuffer,
+    /// If there are any, the output is stored only at the end, and encrypted for them.
+    output_readers: Vec<Recipient>,
     stop: Signal,
     /// Whether the unit was stopped during [`Self::run_uninterrupted`].
     pub has_ignored_stop: bool,
@@ -89,7 +94,8 @@ impl JobProcess {
         if progress.resumes > 0 {
             output.push(&file.output.unescaped_bytes());
         }
-        Ok(Self { root: root.clone(), job, cgroup, files, file, output, stop, has_ignored_stop: false, progress })
+        let (root, output_readers) = (root.clone(), Vec::new());
+        Ok(Self { root, job, cgroup, files, file, output, output_readers, stop, has_ignored_stop: false, progress })
     }
 
     /// Returns the summary of a job that ends now.
@@ -164,7 +170,7 @@ impl JobProcess {
     }
 
     fn save_output(&mut self, output: JobOutput) {
-        if output != self.file.output {
+        if self.output_readers.is_empty() && output != self.file.output {
             self.file.output = output;
             let _ = self.files.write_partial_output(self.job.order, &self.file.output).or_else(tolerate_write_error);
         }
@@ -180,15 +186,29 @@ impl JobProcess {
     /// # Errors
     /// If the program could not be started.
     pub async fn run_until_exit_or_stop(&mut self, program: Command) -> Result<JobSummary, Failure> {
-        self.supervise(program, Command::spawn, None).await
+        self.supervise(program, Command::spawn, None, SecretMask::default()).await
     }
 
     /// Like [`Self::run_until_exit_or_stop`], for a script: it cannot starve or outlive this process, and its whole output is stored.
+    /// With `readers`, only the start and the end are, encrypted for them.
     ///
     /// # Errors
     /// If the script could not be started.
-    pub async fn run_script(&mut self, script: Command) -> Result<JobSummary, Failure> {
-        self.supervise(script, spawn_below_self, Some(OutputRecorder::new(&self.root, self.job.order))).await
+    pub(in crate::orders) async fn run_script(
+        &mut self,
+        script: Command,
+        mask: SecretMask,
+        readers: Vec<Recipient>,
+    ) -> Result<JobSummary, Failure> {
+        let (recorder, seed) =
+            (readers.is_empty().then(|| OutputRecorder::new(&self.root, self.job.order)), random::bytes()?);
+        self.output_readers = readers;
+        let summary = self.supervise(script, spawn_below_self, recorder, mask).await?;
+        if !self.output_readers.is_empty() {
+            let output = std::mem::take(&mut self.file.output);
+            self.record_log(output.seal(self.job.order, &self.output_readers, &seed));
+        }
+        Ok(summary)
     }
 
     async fn supervise(
@@ -196,10 +216,11 @@ impl JobProcess {
         program: Command,
         start: Spawner,
         recorder: Option<OutputRecorder>,
+        mask: SecretMask,
     ) -> Result<JobSummary, Failure> {
         let mut exited = signal(SignalKind::child())?;
         let (reader, writer) = std::io::pipe()?;
-        let mut capture = OutputCapture { recorder, ..self.start_capture(reader)? };
+        let mut capture = OutputCapture { recorder, mask, ..self.start_capture(reader)? };
         let mut child = spawn(program, start, writer)?;
         let interrupted =
             self.wait_for_exit_or_interruption(&mut child, &mut exited, &mut capture, self.job.limits.time).await;
@@ -268,6 +289,7 @@ impl JobProcess {
             pipe: Some(pipe::Receiver::from_owned_fd(reader.into())?),
             buffer: std::mem::take(&mut self.output),
             recorder: None,
+            mask: SecretMask::default(),
         })
     }
 
@@ -279,6 +301,7 @@ impl JobProcess {
         had_leftovers: bool,
     ) -> JobSummary {
         let _ = timeout(FLUSH, capture.drain()).await;
+        capture.store(&[], true);
         if let Some(Err(error)) = capture.recorder.map(|recorder| recorder.finish(SystemClock.now())) {
             tracing::warn!("only the start and the end of the output are stored: {error}");
         }
@@ -352,19 +375,22 @@ struct OutputCapture {
     pipe: Option<pipe::Receiver>,
     buffer: OutputBuffer,
     recorder: Option<OutputRecorder>,
+    mask: SecretMask,
 }
 
 impl OutputCapture {
+    fn store(&mut self, bytes: &[u8], is_last: bool) {
+        let bytes = self.mask.filter(bytes, is_last);
+        self.buffer.push(&bytes);
+        self.recorder.iter_mut().for_each(|recorder| recorder.push(&bytes));
+    }
+
     /// Reads until the pipe is closed. Cancelling it loses nothing.
     async fn drain(&mut self) {
         let mut chunk = vec![0; 64 * 1024];
         while let Some(pipe) = &mut self.pipe {
             match pipe.read(&mut chunk).await {
-                Ok(length @ 1..) => {
-                    let bytes = chunk.split_at(length).0;
-                    self.buffer.push(bytes);
-                    self.recorder.iter_mut().for_each(|recorder| recorder.push(bytes));
-                }
+                Ok(length @ 1..) => self.store(chunk.split_at(length).0, false),
                 Ok(0) | Err(_) => self.pipe = None,
             }
         }

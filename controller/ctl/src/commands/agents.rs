@@ -19,8 +19,8 @@ use serde::Serialize;
 use super::jobs::watch_job;
 use crate::orders::follow::NOT_DONE;
 use crate::orders::job_targets::{JobOptions, JobTargets};
-use crate::output::print_note;
 use crate::output::text::abbreviated_list;
+use crate::output::{as_list, print_note};
 use crate::problem::{Failure, problems};
 use crate::select::single_list;
 use crate::session::Session;
@@ -88,7 +88,9 @@ pub(super) async fn list_agents(session: &Session) -> Result<(), Failure> {
     let ambiguous = versions_with_several_builds(agents.iter().map(|agent| (agent.version.as_ref(), agent.release)));
     let needs_id = |agent: &AgentLine| agent.version.as_ref().is_some_and(|version| ambiguous.contains(version));
     let rows = agents.iter().map(|agent| agent_row(agent, session.out.wide || needs_id(agent)));
-    session.out.print(&agents, || render_table_or_message(&heading, rows, empty, session.out.screen))
+    session
+        .out
+        .print(&as_list("agents", &agents), || render_table_or_message(&heading, rows, empty, session.out.screen))
 }
 
 fn agent_row(agent: &AgentLine, with_release_id: bool) -> PrintedRow {

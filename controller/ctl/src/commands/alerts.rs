@@ -15,9 +15,9 @@ use lucia_people::text::table::{PrintedRow, Screen, Tone, plain_cell, plain_cell
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::text::{escape, format_duration, parse_duration};
 
-use crate::output::print_note;
 use crate::output::terminal::format_time;
 use crate::output::text::{format_time_left, wrapped};
+use crate::output::{as_list, print_note};
 use crate::problem::{FAILED, Failure, NOT_FOUND, UNAVAILABLE, problems};
 use crate::select::{NodeChoice, single_list};
 use crate::session::Session;
@@ -178,7 +178,7 @@ async fn mute(session: &Session, nodes: &NodeChoice, seconds: u32) -> Result<(),
         Some(until) => format!("{} is muted until {until}.\n", view.hostname),
         None => format!("Unmuted {}.\n", view.hostname),
     };
-    session.out.print(&views, || views.iter().map(line).collect())
+    session.out.print(&as_list("nodes", &views), || views.iter().map(line).collect())
 }
 
 fn format_open_alerts(view: &AlertsView, screen: Screen) -> String {

@@ -1,11 +1,11 @@
 //! `exec`, `reboot`, `restart`, `stop` and `result`: jobs that nodes run on an owner's order.
 
+mod inputs;
 pub(super) mod steps;
 
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use crate::release::LocalFile;
 use clap::{Arg, Args};
 use lucia_people::api::calls::PeopleCall;
 use lucia_people::api::jobs::ProgressView;
@@ -17,14 +17,16 @@ use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::{ORDER_LIFETIME_MAX, SCRIPT_FILE_MAX, SCRIPT_MEMORY_MIB};
 use lucia_proto::base::names::BadAccountName;
 use lucia_proto::base::text::{escape, pluralize};
+use lucia_proto::node::updates::PATCH_RUNS;
 use lucia_proto::orders::{
-    Body, Draft, Exec, ExecStop, Interpreter, OrderBody as _, OrderCode, OrderId, OrderKind, OrderScript, Restart,
-    RestartService, Script, ServiceName, parse_script_seconds, script_text,
+    Body, Draft, Exec, ExecStop, Interpreter, OrderBody as _, OrderCode, OrderId, OrderKind, Restart, RestartService,
+    SCRIPT_INPUTS, ServiceName, parse_script_seconds, script_text,
 };
 use lucia_proto::owners::schedules::ScheduleName;
 use lucia_proto::pki::key::VerificationCode;
 use serde::Serialize;
 
+use self::inputs::{CheckedInputs, InputOptions, name_script};
 use self::steps::{OldAgents, StepOptions, require_fit};
 use super::scripts::{self, ScriptError};
 use crate::client::OwnerIdentity;
@@ -38,7 +40,7 @@ use crate::orders::{order, rollout};
 use crate::output::print_note;
 use crate::problem::{FAILED, Failure, NOT_FOUND, USAGE, problems};
 use crate::select::prefix::IdPrefix;
-use crate::select::{NodeChoice, Selection, labeled_nodes, single_list};
+use crate::select::{NodeChoice, Selection, single_list};
 use crate::session::{Invocation, Session};
 use crate::trust;
 
@@ -89,6 +91,8 @@ Examples:
   luciactl exec web-1,web-2 cleanup.sh
   luciactl exec --all -c uptime
   luciactl exec --label role=db --user postgres --timeout 15m --memory 4G --script vacuum
+  luciactl exec 'web-*' rotate.sh --secret-env TOKEN --env REGION=eu -- --force now
+  luciactl exec --label env!=prod --private report.sh
   luciactl exec --all --first 1 --then 25% migrate.sh
   luciactl exec db-1 backup.sh --every 02:30 --name nightly-dump
 
@@ -98,12 +102,14 @@ Exit codes:
   2  a node has not run it, or its result is unknown
   64 or more: nothing ran, or luciactl lost the controller. See luciactl --help.")]
 #[command(
-    override_usage = "luciactl exec [OPTIONS] <NODES|--node NODE|--label KEY=VALUE|--all> <FILE|-c COMMAND|--script NAME>",
+    override_usage = "luciactl exec [OPTIONS] <NODES|--node NODE|--label KEY=VALUE|--all> <FILE|-c COMMAND|--script NAME> [-- ARGUMENTS]",
     mut_arg("all", |all| all.conflicts_with("node")),
     mut_arg("raw", |raw| raw.conflicts_with_all(["all", "label", "no_wait", "every"])),
     mut_arg("nodes", |nodes| nodes.value_name("NODES FILE").help(
-        "The nodes, separated by commas. Then the script's file, or - for standard input, of at most 1 MiB"
-    ))
+        "The nodes or patterns, separated by commas. Then the script's file, or - for standard input, of at most 1 MiB"
+    )),
+    // A changed argument moves to the end, where this one must be.
+    mut_arg("arguments", std::convert::identity)
 )]
 pub(crate) struct ExecArgs {
     #[command(flatten)]
@@ -122,6 +128,8 @@ pub(crate) struct ExecArgs {
     /// The memory that the script may use, such as 256M or 4G [default: 1G].
     #[arg(long, value_name = "SIZE", value_parser = parse_memory_mib)]
     memory: Option<u32>,
+    #[command(flatten)]
+    inputs: InputOptions,
     #[command(flatten)]
     form: OutputForm,
     #[command(flatten)]
@@ -143,7 +151,7 @@ impl ExecArgs {
         if self.source.script.is_none() && self.source.command.is_none() {
             self.options.script_file = Some(choice.nodes.pop().ok_or(JobOrderError::Incomplete)?.into());
         }
-        if self.form.raw && choice.node_names().len() > 1 {
+        if self.form.raw && (choice.node_names().len() > 1 || choice.has_filter()) {
             return Err(JobOrderError::RawNeedsOne);
         }
         // A further word is more likely a second script, or part of an unquoted command, than another node.
@@ -153,12 +161,20 @@ impl ExecArgs {
 
 pub(super) async fn exec_script(invocation: &Invocation, args: ExecArgs) -> Result<(), Failure> {
     let args = args.take_script_file_from_positionals()?;
+    let inputs = args.inputs.read(args.schedule.every.is_some())?;
     let session = &Session::open(invocation).await?;
-    let Some(draft) = submit_script(session, &args).await.map_err(Failure::mark_not_run)? else { return Ok(()) };
-    watch_job_in_form(session, &draft, args.options.no_wait, args.form).await
+    let (draft, old_agents) = submit_script(session, &args, inputs).await.map_err(Failure::mark_not_run)?;
+    if let Some(draft) = draft {
+        watch_job_in_form(session, &draft, args.options.no_wait, args.form).await?;
+    }
+    old_agents.require_none()
 }
 
-async fn submit_script(session: &Session, args: &ExecArgs) -> Result<Option<Draft>, Failure> {
+async fn submit_script(
+    session: &Session,
+    args: &ExecArgs,
+    inputs: CheckedInputs,
+) -> Result<(Option<Draft>, OldAgents), Failure> {
     let (me, ExecArgs { source, options, .. }) = (session.require_owner("running a script")?, args);
     let account = (args.user != "root").then(|| args.user.parse()).transpose().map_err(JobOrderError::User)?;
     let (mut interpreter, mut unconfirmed, mut warning) = (args.interpreter, None, String::new());
@@ -185,21 +201,29 @@ async fn submit_script(session: &Session, args: &ExecArgs) -> Result<Option<Draf
         script_text(command.as_bytes(), SCRIPT_FILE_MAX).map_err(ScriptError::Invalid)?.to_owned()
     };
     let interpreter = scripts::choose_interpreter(&script, interpreter)?;
-    let script = Script::new(script.as_bytes()).map_or_else(
-        |_| {
-            let file = LocalFile::new("the script".to_owned(), script.into_bytes());
-            let named = OrderScript::File(file.listed);
-            me.accept_order_file(file);
-            named
-        },
-        OrderScript::Inline,
-    );
-    let body = Exec { interpreter, script, timeout_seconds: args.timeout, memory_mib: args.memory, account };
-    let draft = submit_job(session, me, options, &args.schedule, &Body::Exec(body), &warning).await?;
+    let mut targets = JobTargets::choose(session, me, options, OrderKind::Exec).await?;
+    let old_agents = if inputs.are_any() && args.schedule.every.is_none() {
+        let alternative = "give it a script without arguments, variables and --private";
+        OldAgents::leave_out(session, &mut targets, SCRIPT_INPUTS, alternative).await?
+    } else {
+        OldAgents::default()
+    };
+    let mut exec = Exec {
+        interpreter,
+        script: name_script(me, &script),
+        timeout_seconds: args.timeout,
+        memory_mib: args.memory,
+        account,
+        inputs: inputs.inputs.clone(),
+    };
+    inputs.encrypt(&session.client, me, &targets, &mut exec, &script).await?;
+    let body = Body::Exec(exec);
+    require_fit(&body)?;
+    let draft = submit_or_schedule(session, me, &targets, &args.schedule, &body, &warning).await?;
     if unconfirmed.is_some() {
         Confirmations::update(me, |confirmed| confirmed.scripts.extend(unconfirmed));
     }
-    Ok(draft)
+    Ok((draft, old_agents))
 }
 
 /// Reboot nodes, and wait until they are back.
@@ -277,7 +301,8 @@ async fn submit_reboot(session: &Session, args: &RebootArgs) -> Result<(Option<D
     let old_agents = if order.steps.is_default() || args.schedule.every.is_some() {
         OldAgents::default()
     } else {
-        OldAgents::leave_out(session, &mut targets, "reboot it without the options for scripts and health").await?
+        OldAgents::leave_out(session, &mut targets, PATCH_RUNS, "reboot it without the options for scripts and health")
+            .await?
     };
     let body = Body::Restart(order);
     require_fit(&body)?;
@@ -373,13 +398,10 @@ pub(crate) struct ResultArgs {
 pub(super) async fn show_job_result(session: &Session, args: ResultArgs) -> Result<(), Failure> {
     let wait = if args.wait { WaitMode::All } else { WaitMode::Never };
     let code = sign::resolve_order_code(&session.client, &args.code, false).await?;
-    let labeled = match args.nodes.label.as_slice() {
-        [] => BTreeSet::new(),
-        selectors => labeled_nodes(&session.client, selectors).await?,
-    };
+    let filtered = args.nodes.fetch_filtered(&session.client).await?;
     JobFollower::new(session, code, wait)
         .with_output_form(args.form)
-        .labeled(labeled)
+        .filtered(filtered)
         .follow_and_report(&args.nodes.node_names())
         .await
 }
@@ -449,14 +471,14 @@ async fn submit_stop(session: &Session, args: &StopArgs) -> Result<Vec<Draft>, F
     let mut nodes: BTreeSet<&NodeId> = running.iter().flat_map(|(_, order)| &order.head().nodes).collect();
     let (register, total) = (trust.register()?, nodes.len());
     let selection = Selection::of_members(client, register, &args.nodes).await?;
-    // A label may also be on nodes outside the order; a name may not.
+    // A label or a pattern may also match nodes outside the order; a name may not.
     if let Some(other) = selection.typed.iter().find(|id| !nodes.contains(id)).and_then(|id| register.node(id)) {
         return Err(JobOrderError::NotRunningOn(code, other.hostname.to_string()).into());
     }
     if !stops_everywhere {
         nodes.retain(|id| selection.nodes.contains(*id));
         if nodes.is_empty() {
-            return Err(JobOrderError::NotRunningOn(code, "any node with that label".to_owned()).into());
+            return Err(JobOrderError::NotRunningOn(code, "any node that matches".to_owned()).into());
         }
     }
     nodes.retain(|id| register.member(id).is_some());

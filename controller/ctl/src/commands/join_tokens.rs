@@ -34,7 +34,7 @@ use crate::client::OwnerIdentity;
 use crate::join_tokens::JoinTokenList;
 use crate::keys::owner_key::OwnerKeyError;
 use crate::orders::{order, sign};
-use crate::output::names::DisplayNames;
+use crate::output::names::{DisplayNames, NamedList};
 use crate::output::print_note;
 use crate::output::terminal::format_time;
 use crate::output::text::{abbreviated_list, format_time_left};
@@ -330,10 +330,9 @@ async fn list_tokens(session: &Session) -> Result<(), Failure> {
     let listing =
         TokenListing { tokens, refusals: &list.refusals, plain: &list.plain, unprovisioned: &list.unprovisioned };
     let mut names = DisplayNames::default();
-    if !out.json {
-        names.fetch_missing(&session.client, list.tokens.iter().flat_map(|token| &token.nodes), false).await;
-    }
-    out.print(&listing, || {
+    let nodes = list.tokens.iter().flat_map(|token| &token.nodes);
+    names.fetch_missing(&session.client, nodes.clone(), false).await;
+    out.print(&NamedList::new(&listing).with_nodes(&names, nodes), || {
         let rows = listing.tokens.iter().map(|token| token_row(token, &names, now, out.wide));
         let rows = rows.chain(list.plain.iter().map(|token| plain::row(token, now)));
         let empty = "No join tokens. Create one with: luciactl join-token create NAME";

@@ -9,7 +9,7 @@ use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::labels::LABELS_MAX;
 use lucia_proto::base::limits::{ORDER_LIFETIME_MAX, ORDER_NODES_MAX};
 use lucia_proto::base::names::Hostname;
-use lucia_proto::base::text::{escape, pluralize};
+use lucia_proto::base::text::pluralize;
 use lucia_proto::orders::{Body, LabelNodes, OrderKind};
 use lucia_proto::register::{Register, RegisteredNode};
 
@@ -18,7 +18,7 @@ use crate::orders::{order, sign};
 use crate::output::{confirm, print_note};
 use crate::problem::{Failure, USAGE, problems};
 use crate::select::registered::{fetch_unconfirmed_labels, find_member};
-use crate::select::{SelectionError, resolve_by_name};
+use crate::select::{NodeChoice, Selection, SelectionError};
 use crate::session::Session;
 use crate::trust::{self, WORKER_WAIT};
 use crate::worker_command::{WorkerCommand, wait_until_published};
@@ -43,17 +43,21 @@ problems! {
 Examples:
   luciactl nodes label web-1,web-2 rack=b role=web
   luciactl nodes label web-1 rack-
+  luciactl nodes label 'db-*' role=db
   luciactl nodes label web-1
   luciactl nodes label --confirm")]
+#[command(
+    override_usage = "luciactl nodes label [OPTIONS] <NODES|--node NODE|--label KEY=VALUE|--all> [CHANGE]...",
+    mut_arg("all", |all| all.conflicts_with("node")),
+    mut_arg("nodes", |nodes| nodes.value_name("NODES CHANGE").help(
+        "The nodes or patterns, separated by commas. Then the changes: KEY=VALUE sets a label, and KEY- removes it. Other labels stay"
+    ))
+)]
 pub(crate) struct LabelArgs {
-    /// The node's hostname, id or verification code. Separate several with commas.
-    #[arg(required_unless_present = "confirm")]
-    node: Option<String>,
-    /// KEY=VALUE sets a label, and KEY- removes it. Other labels stay.
-    #[arg(value_name = "CHANGE")]
-    changes: Vec<String>,
+    #[command(flatten)]
+    nodes: NodeChoice,
     /// Read and sign the labels of version 0.4, which only the controller has. Needed once after the upgrade.
-    #[arg(long, conflicts_with = "node")]
+    #[arg(long, conflicts_with = "NodeChoice", required_unless_present = "NodeChoice")]
     confirm: bool,
 }
 
@@ -83,11 +87,12 @@ impl LabelChange<'_> {
     }
 }
 
-pub(super) async fn show_or_change_labels(session: &Session, args: LabelArgs) -> Result<(), Failure> {
-    let (client, body) = (&session.client, parse_label_changes(&args.changes).map_err(SelectionError::Invalid)?);
-    let names: Vec<_> = args.node.iter().flat_map(|list| list.split(',')).collect();
-    if args.changes.is_empty() && !args.confirm {
-        return show_labels(session, &names).await;
+pub(super) async fn show_or_change_labels(session: &Session, mut args: LabelArgs) -> Result<(), Failure> {
+    let mut changes = Vec::from_iter(std::iter::from_fn(|| args.nodes.take_trailing_argument()));
+    changes.reverse();
+    let (client, body) = (&session.client, parse_label_changes(&changes).map_err(SelectionError::Invalid)?);
+    if changes.is_empty() && !args.confirm {
+        return show_labels(session, &args.nodes).await;
     }
     if let Some(me) = client.identity() {
         trust::require_signing_permission(client, me, &[OrderKind::Label]).await?;
@@ -96,9 +101,17 @@ pub(super) async fn show_or_change_labels(session: &Session, args: LabelArgs) ->
     if args.confirm {
         return confirm_labels(session, &register, &fleet).await;
     }
-    let nodes = names.iter().map(|name| find_member(&register, name)).collect::<Result<Vec<_>, _>>()?;
+    let mut names = args.nodes.node_names();
+    let mut nodes = names.iter().map(|name| find_member(&register, name)).collect::<Result<Vec<_>, _>>()?;
+    let selection = Selection::of_members(client, &register, &args.nodes).await?;
+    let is_matched =
+        |node: &&RegisteredNode| selection.nodes.contains(&node.id()) && !selection.typed.contains(&node.id());
+    for node in register.members().filter(is_matched) {
+        names.push(node.hostname.to_string());
+        nodes.push(node);
+    }
     let mut change = LabelChange { body, nodes: BTreeMap::new() };
-    for (node, typed) in nodes.iter().zip(names) {
+    for (node, typed) in nodes.iter().zip(&names) {
         let labels = node.labels.clone().unwrap_or_default();
         labels.with_changes(&change.body.set, &change.body.remove).map_err(SelectionError::Invalid)?;
         // Root's register is only the controller's word, so the worker gets every node.
@@ -130,14 +143,14 @@ pub(super) async fn set_labels(session: &Session, nodes: BTreeSet<NodeId>, label
     apply(session, &[change], &session.require_owner("labeling")?.fleet_digest(), false).await.map(drop)
 }
 
-async fn show_labels(session: &Session, names: &[&str]) -> Result<(), Failure> {
-    let fleet = session.client.fetch_nodes().await?.nodes;
-    let ids = names.iter().map(|name| resolve_by_name(&fleet, name)).collect::<Result<Vec<_>, _>>()?;
+async fn show_labels(session: &Session, choice: &NodeChoice) -> Result<(), Failure> {
+    let nodes = choice.select_for_reading(&session.client).await?;
     let rows = session.client.fetch_label_rows().await?;
-    for (name, row) in names.iter().zip(ids.iter().map(|id| rows.iter().find(|row| row.node_id == *id))) {
+    for node in &nodes {
+        let row = rows.iter().find(|row| row.node_id == node.node_id);
         print_labels(
             session,
-            (names.len() > 1).then(|| escape(name)),
+            choice.single_name().is_none().then(|| node.hostname.to_string()),
             &row.map(|row| row.labels.clone()).unwrap_or_default(),
         )?;
         if row.is_some_and(|row| row.unconfirmed) {

@@ -12,14 +12,17 @@ use lucia_people::text::usage_text::UsageUnit;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::text::{escape, format_duration};
+use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::liveness::Liveness;
+use serde::Serialize;
 
 use super::nodes::{Labelled, certificate_cell, state_cell};
 use crate::client::Client;
 use crate::output::Output;
 use crate::output::text::wrapped;
 use crate::problem::Failure;
-use crate::select::{NodeChoice, resolve_for_reading};
+use crate::select::NodeChoice;
+use crate::select::filter::FilterError;
 use crate::session::Session;
 
 /// Usage costs one call per online node, so a longer list goes without it and stays below an owner's rate limit.
@@ -32,24 +35,60 @@ struct NodeDetails {
     online: Option<BTreeMap<NodeId, NodeView>>,
 }
 
+/// What `--json` prints.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct NodeList<'a> {
+    server_time: UnixTime,
+    nodes: Vec<ListedNode<'a>>,
+}
+
+/// The controller's line about a node, with the table's other columns. What is unknown is null.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct ListedNode<'a> {
+    #[serde(flatten)]
+    line: &'a NodeLine,
+    #[serde(flatten)]
+    usage: UsagePercentages,
+    updates: Option<u32>,
+    security_updates: Option<u32>,
+    labels: Labels,
+}
+
+impl<'a> ListedNode<'a> {
+    fn new(line: &'a NodeLine, labels: &BTreeMap<NodeId, Labels>, details: &NodeDetails) -> Self {
+        let id = &line.node_id;
+        let updates = details.updates.get(id).filter(|updates| updates.has_reliable_counts());
+        Self {
+            line,
+            usage: UsagePercentages::new(details.online.as_ref().and_then(|online| online.get(id))),
+            updates: updates.map(|updates| updates.count),
+            security_updates: updates.map(|updates| updates.security_count),
+            labels: labels.get(id).cloned().unwrap_or_default(),
+        }
+    }
+}
+
 pub(super) async fn list_nodes(session: &Session, choice: NodeChoice) -> Result<(), Failure> {
     let (client, out) = (&session.client, session.out);
     let (mut view, mut labels) = (client.fetch_nodes().await?, client.fetch_labels().await?);
-    let named = choice
-        .node_names()
-        .iter()
-        .map(|name| resolve_for_reading(&view.nodes, name))
-        .collect::<Result<BTreeSet<_>, _>>()?;
-    if !choice.is_empty() && !choice.all {
-        let matches =
-            |labels: &Labels| !choice.label.is_empty() && choice.label.iter().all(|label| label.matches(labels));
-        labels.retain(|node, labels| named.contains(node) || matches(labels));
-        view.nodes.retain(|node| named.contains(&node.node_id) || labels.contains_key(&node.node_id));
+    match choice.retain_chosen(&mut view.nodes, &labels) {
+        // That no node has a label is an answer, which a list can give.
+        Err(failure)
+            if matches!(failure.downcast_ref(), Some(FilterError::NoMatch(_))) && choice.node_names().is_empty() =>
+        {
+            view.nodes.clear();
+        }
+        chosen => chosen?,
     }
-    let details =
-        if out.json || view.nodes.is_empty() { None } else { Some(fetch_details(client, &view.nodes).await?) };
-    out.print(&Labelled { view: &view, labels: (!labels.is_empty()).then_some(&labels) }, || match details {
-        Some(details) => format_table(&view, &labels, &details, out) + &format_attention_notes(&view, out),
+    let listed: BTreeSet<_> = view.nodes.iter().map(|node| &node.node_id).collect();
+    labels.retain(|node, _| listed.contains(node));
+    let details = if view.nodes.is_empty() { None } else { Some(fetch_details(client, &view.nodes).await?) };
+    let rows = details.iter().flat_map(|details| view.nodes.iter().map(|node| ListedNode::new(node, &labels, details)));
+    let list = NodeList { server_time: view.server_time, nodes: rows.collect() };
+    out.print(&Labelled { view: &list, labels: (!labels.is_empty()).then_some(&labels) }, || match &details {
+        Some(details) => format_table(&view, &labels, details, out) + &format_attention_notes(&view, out),
         None if choice.label.is_empty() => "No nodes yet. To add servers: luciactl nodes add USER@HOST\n".to_owned(),
         None => "No node has these labels. Set one with luciactl nodes label NODE KEY=VALUE.\n".to_owned(),
     })
@@ -80,7 +119,7 @@ fn format_table(view: &NodesView, labels: &BTreeMap<NodeId, Labels>, details: &N
         let id = &node.node_id;
         let mut cells = vec![("HOSTNAME", plain_cell(node.display_name())), ("STATE", state_cell(node, now))];
         if let Some(online) = &details.online {
-            let usage = cpu_memory_disk_percentages(online.get(id)).map(|cell| plain_cell_or(cell, "-"));
+            let usage = UsagePercentages::new(online.get(id)).to_cells().map(|cell| plain_cell_or(cell, "-"));
             cells.extend(["CPU", "MEMORY", "DISK"].into_iter().zip(usage));
         }
         cells.push(("UPDATES", updates_cell(details.updates.get(id))));
@@ -110,16 +149,33 @@ fn format_table(view: &NodesView, labels: &BTreeMap<NodeId, Labels>, details: &N
     }
 }
 
-fn cpu_memory_disk_percentages(view: Option<&NodeView>) -> [Option<String>; 3] {
-    let sample = view.and_then(|view| view.samples.iter().max_by_key(|sample| sample.at));
-    let fullest =
-        view.zip(sample).and_then(|(view, sample)| fullest_disk_percent(&view.node, sample, view.usage.as_ref()));
-    let memory = sample.and_then(|sample| percent_used(sample.memory_total_bytes, sample.memory_available_bytes));
-    [
-        sample.and_then(|sample| sample.cpu_percent).map(|percent| UsageUnit::Percent.format_value(percent)),
-        memory.map(|percent| format!("{percent} %")),
-        fullest.map(|percent| format!("{percent} %")),
-    ]
+#[derive(Serialize)]
+struct UsagePercentages {
+    #[serde(rename = "cpuPercent")]
+    cpu: Option<f64>,
+    #[serde(rename = "memoryPercent")]
+    memory: Option<u64>,
+    /// Of the fullest disk.
+    #[serde(rename = "diskPercent")]
+    disk: Option<u64>,
+}
+
+impl UsagePercentages {
+    fn new(view: Option<&NodeView>) -> Self {
+        let sample = view.and_then(|view| view.samples.iter().max_by_key(|sample| sample.at));
+        Self {
+            cpu: sample.and_then(|sample| sample.cpu_percent),
+            memory: sample.and_then(|sample| percent_used(sample.memory_total_bytes, sample.memory_available_bytes)),
+            disk: view
+                .zip(sample)
+                .and_then(|(view, sample)| fullest_disk_percent(&view.node, sample, view.usage.as_ref())),
+        }
+    }
+
+    fn to_cells(&self) -> [Option<String>; 3] {
+        let [memory, disk] = [self.memory, self.disk].map(|percent| percent.map(|percent| format!("{percent} %")));
+        [self.cpu.map(|percent| UsageUnit::Percent.format_value(percent)), memory, disk]
+    }
 }
 
 fn updates_cell(line: Option<&UpdatesLine>) -> (String, Tone) {

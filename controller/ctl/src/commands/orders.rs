@@ -29,7 +29,7 @@ use crate::orders::fingerprint::{self, FingerprintError};
 use crate::orders::follow::NOT_DONE;
 use crate::orders::ssh_keys::{SshKeyError, confirm_granted_key};
 use crate::orders::{named_nodes, rollout, screen, sign, worker_time};
-use crate::output::names::DisplayNames;
+use crate::output::names::{DisplayNames, NamedList};
 use crate::output::{self, Output, confirm, print_note};
 use crate::problem::{FAILED, Failure, NOT_CONFIRMED, NOT_FOUND, UNAVAILABLE, USAGE, problems};
 use crate::select::prefix::IdPrefix;
@@ -186,7 +186,7 @@ async fn offer_next_draft(
         let mut words = line.about.iter().flat_map(|about| about.as_str().split(' '));
         match line.kind {
             OrderKind::Stack => matches!(words.next(), Some("deploy" | "check")),
-            OrderKind::Exec => words.nth(2) == Some("file"),
+            OrderKind::Exec => words.nth(2) == Some("file") || words.rev().take(2).eq(["secrets", "with"]),
             kind => kind.has_files(),
         }
     };
@@ -289,7 +289,7 @@ async fn review_and_sign_order(
     let roster = &trust.roster;
     sign::check_signable(&draft, roster, now())?;
     review::review_draft(client, me, &draft, sign::is_signed_with_an_owner_key(&view, roster)).await?;
-    crate::orders::script_file::review_script_file(client, me, &draft).await?;
+    crate::orders::script_file::review_script_file(client, me, &draft, &view, roster).await?;
     if draft.head().kind.is_job()
         && let Some((rules, waves)) = rollout::fetch_unsigned_waves(client, me, code, &view.draft).await?
         && waves.iter().any(|wave| wave.draft != view.draft)
@@ -428,18 +428,18 @@ async fn print_orders(
     render: fn(&DraftsView, &OrderListNames, Output) -> String,
 ) -> Result<(), Failure> {
     let (client, out) = (&session.client, session.out);
-    let mut names = OrderListNames::default();
-    if !out.json {
-        names.owners = trust::fetch_owner_names(client, view.drafts.iter().flat_map(|draft| &draft.signers)).await;
-        let reporting = view.drafts.iter().flat_map(|draft| &draft.outcomes).map(|outcome| &outcome.node_id);
-        let executing = view.drafts.iter().flat_map(|draft| &draft.stages).map(|one| &one.node_id);
-        names.nodes.fetch_missing(client, reporting.chain(executing), false).await;
-    }
-    out.print(view, || render(view, &names, out))
+    let owners = trust::fetch_owner_names(client, view.drafts.iter().flat_map(|draft| &draft.signers)).await;
+    let mut names = OrderListNames { owners, nodes: DisplayNames::default() };
+    let reporting = view.drafts.iter().flat_map(|draft| &draft.outcomes).map(|outcome| &outcome.node_id);
+    let nodes = reporting.chain(view.drafts.iter().flat_map(|draft| &draft.stages).map(|one| &one.node_id));
+    names.nodes.fetch_missing(client, nodes.clone(), false).await;
+    out.print(&NamedList::new(view).with_nodes(&names.nodes, nodes).with_owners(&names.owners), || {
+        render(view, &names, out)
+    })
 }
 
 /// Display names for the ids in a list of orders.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct OrderListNames {
     owners: OwnerNames,
     nodes: DisplayNames,

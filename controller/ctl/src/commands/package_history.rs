@@ -49,10 +49,8 @@ pub(super) async fn show_package_history(session: &Session, args: &PackageHistor
     };
     // One name also stands for the nodes that had it before a removal or a new key.
     let every_node = NodeChoice::default();
-    let by_name = match args.nodes.node_names().as_slice() {
-        [name] if args.nodes.label.is_empty() && name.parse::<Hostname>().is_ok() => {
-            Some(fetch(&every_node, Some(name)).await?)
-        }
+    let by_name = match &args.nodes.single_name() {
+        Some(name) if name.parse::<Hostname>().is_ok() => Some(fetch(&every_node, Some(name)).await?),
         _ => None,
     };
     let mut view = match by_name {

@@ -13,7 +13,7 @@ use lucia_proto::node::packages::InstalledPackage;
 use crate::client::Client;
 use crate::output::print_note;
 use crate::problem::{Failure, USAGE, problems};
-use crate::select::{NodeChoice, merge_selectors};
+use crate::select::NodeChoice;
 use crate::session::Session;
 
 problems! {
@@ -65,8 +65,8 @@ impl PackageSearch {
         let chosen = choice.select_for_reading(client).await?;
         if let [node] = chosen.as_slice() {
             filter.push(("node", node.node_id.to_string()));
-        } else if choice.node_names().is_empty() {
-            filter.push(("label", merge_selectors(&choice.label)?.to_string()));
+        } else if let Some(labels) = choice.plain_labels().filter(|_| choice.node_names().is_empty()) {
+            filter.push(("label", labels.to_string()));
         }
         Ok(Self { filter, nodes: Some(chosen.into_iter().map(|node| node.node_id).collect()) })
     }

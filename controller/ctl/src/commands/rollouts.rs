@@ -32,6 +32,9 @@ use crate::trust;
 problems! {
     /// Why a job is not ordered again.
     enum RetryError {
+        Encrypted(code: VerificationCode) = "not_possible", FAILED,
+            ["order {code} is private or has secrets, which nodes decrypt only in an order of the same issuer"],
+            ["ask its issuer to retry it, or give your own order with luciactl exec"];
         NoTerminal = "", USAGE, ["retry shows the nodes and asks, so it needs a terminal"],
             ["in a script, give the order again with its own command; luciactl orders result --json lists the nodes"];
         NotAJob(code: VerificationCode) = "not_a_job", FAILED,
@@ -173,6 +176,9 @@ async fn submit_retry(session: &Session, args: &RetryArgs) -> Result<Draft, Fail
     if !read.head().kind.can_retry() {
         return Err(RetryError::NotAJob(code).into());
     }
+    if matches!(read.body(), Body::Exec(exec) if exec.inputs.is_encrypted()) && read.head().owner != *me.id() {
+        return Err(RetryError::Encrypted(code).into());
+    }
     if read.head().kind.has_files() {
         me.check_files(&read)?;
     }
@@ -192,7 +198,7 @@ async fn submit_retry(session: &Session, args: &RetryArgs) -> Result<Draft, Fail
     if !sign::is_signed_with_an_owner_key(&view, roster) || !nodes.iter().all(|node| allowed.remove(&node.node_id)) {
         return Err(RetryError::Unsigned(code).into());
     }
-    crate::orders::script_file::review_script_file(client, me, &read).await?;
+    crate::orders::script_file::review_script_file(client, me, &read, &view, roster).await?;
     let lost = nodes
         .iter()
         .filter(|node| node.stage == NodeStage::Lost || node.refused == Some(OrderCode::BeforeMemory))

@@ -70,7 +70,7 @@ impl ServicesArgs {
     }
 
     fn is_for_one_node(&self) -> bool {
-        self.nodes.node_names().len() == 1 && self.nodes.label.is_empty()
+        self.nodes.single_name().is_some()
     }
 }
 

@@ -19,6 +19,7 @@ use lucia_proto::base::text::{escape, format_duration, pluralize};
 use lucia_proto::node::heartbeat::{UpdateState, Updates};
 use lucia_proto::node::queries::QueryKind;
 use lucia_proto::node::updates::CheckUpdates;
+use lucia_proto::node::updates::PATCH_RUNS;
 use lucia_proto::orders::{Body, Draft, InstallUpdates, OrderBody as _, OrderKind, RebootRule, UpdateScope};
 use lucia_proto::pki::key::VerificationCode;
 use serde::Serialize;
@@ -172,7 +173,7 @@ struct NodeUpdatesReport<'a> {
 async fn show_updates(session: &Session, args: &UpdatesArgs) -> Result<(), Failure> {
     let (client, out) = (&session.client, session.out);
     let chosen = args.nodes.select_for_reading(client).await?;
-    if let ([node], [_], []) = (chosen.as_slice(), args.nodes.node_names().as_slice(), args.nodes.label.as_slice()) {
+    if let ([node], Some(_)) = (chosen.as_slice(), args.nodes.single_name()) {
         let mut view = fetch_node(client, &node.node_id).await?;
         if let Some(updates) = view.updates.as_mut().filter(|updates| updates.count as usize > updates.packages.len())
             && let Err(error) = fetch_remaining_packages(client, &node.node_id, updates).await
@@ -377,8 +378,13 @@ async fn submit_installation(session: &Session, args: &InstallArgs) -> Result<(O
     let old_agents = if args.latest && !order.needs_patch_runs() {
         OldAgents::default()
     } else {
-        OldAgents::leave_out(session, &mut targets, "use --latest with no other option than --security and --held-too")
-            .await?
+        OldAgents::leave_out(
+            session,
+            &mut targets,
+            PATCH_RUNS,
+            "use --latest with no other option than --security and --held-too",
+        )
+        .await?
     };
     let pending = if args.dry_run || !(args.latest || args.same_as.is_some()) {
         PendingVersions::fetch(client, &order, targets.ids()).await?

@@ -34,10 +34,9 @@ use crate::join_tokens::JoinTokenList;
 use crate::output::terminal::format_time;
 use crate::output::text::{push_field, push_optional_field};
 use crate::problem::Failure;
-use crate::select::OneNode;
 use crate::select::find::{FindError, NodeLookup, fetch_node, find_announcement, lookup_for_viewing};
-use crate::select::labeled_nodes;
 use crate::select::registered::RegisterLookupError;
+use crate::select::{NodeChoice, OneNode};
 use crate::session::Session;
 
 /// Diagnose a node, a removed node or a waiting machine, and suggest fixes.
@@ -93,12 +92,14 @@ pub(super) async fn diagnose_node(session: &Session, args: Why) -> Result<(), Fa
     out.print(&why, || why.describe(&view, out.screen))
 }
 
-/// Returns why the node's last installation or restart has failed, which names what it broke.
+/// Returns why the node's last script, installation or restart has failed, where the node gave a reason.
 async fn fetch_failed_runs(client: &Client, view: &NodeView, drafts: &[DraftLine]) -> Vec<String> {
     let (id, mut runs) = (&view.node.node_id, Vec::new());
     for (order, _) in failed_jobs_by_node(drafts, view.server_time).remove(id).unwrap_or_default() {
-        if matches!(order.kind, OrderKind::InstallUpdates | OrderKind::Restart | OrderKind::RestartService)
-            && let Ok(progress) = client.fetch_order_progress(&order.code, None).await
+        if matches!(
+            order.kind,
+            OrderKind::Exec | OrderKind::InstallUpdates | OrderKind::Restart | OrderKind::RestartService
+        ) && let Ok(progress) = client.fetch_order_progress(&order.code, None).await
         {
             let reason =
                 progress.nodes.iter().find(|node| node.node_id == *id).and_then(|node| node.reported_end_reason());
@@ -156,7 +157,8 @@ impl TokenAdmission {
 
 /// Returns a command for each SSH key that another node with these labels has, and this one lacks.
 async fn missing_key_commands(client: &Client, node: &NodeLine, labels: &Labels) -> Option<BTreeSet<String>> {
-    let peers = labeled_nodes(client, &[labels.to_string().parse().ok()?]).await.ok()?;
+    let peers = NodeChoice { label: vec![labels.to_string().parse().ok()?], ..NodeChoice::default() };
+    let peers = peers.fetch_filtered(client).await.ok()?;
     let fleet = client.fetch_states().await.ok()?;
     let own = fleet.iter().filter(|states| states.node_id == node.node_id).flat_map(|states| states.lines.iter());
     let own: Vec<_> = own.map(|line| &line.status.subject).collect();
@@ -204,7 +206,7 @@ struct DiagnosisReport {
     #[serde(skip_serializing_if = "Option::is_none")]
     agent_trial: Option<String>,
     refused_orders: Vec<RefusedOrder>,
-    /// The reasons of installations and restarts that have failed.
+    /// The reasons of scripts, installations and restarts that have failed.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     failed_runs: Vec<String>,
     /// What is worth an alert although the node is healthy.

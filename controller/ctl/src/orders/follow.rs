@@ -11,6 +11,7 @@ use lucia_people::api::waves::{RolloutView, WaveState, WaveView};
 use lucia_people::text::table::{Tone, colorize};
 use lucia_people::text::update_text::install_result_sections;
 use lucia_proto::base::code::Code;
+use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::{ORDER_NODES_MAX, OUTPUT_CHUNK_MAX, WHOLE_OUTPUT_MAX};
 use lucia_proto::base::text::{escape, pluralize};
@@ -145,11 +146,15 @@ pub(crate) struct JobFollower<'a> {
     code: VerificationCode,
     wait: WaitMode,
     form: OutputForm,
-    /// The nodes that a label chose; empty without a label.
-    labeled: BTreeSet<NodeId>,
+    /// Whether a result was that of a private script, of which no node stores the whole output.
+    is_private: bool,
+    /// The nodes that labels or patterns chose; empty without those.
+    filtered: BTreeSet<NodeId>,
     /// The last progress line about each node.
     announced: BTreeMap<NodeId, String>,
     reports: BTreeMap<NodeId, JobNodeReport>,
+    /// The node under which each output of a script was printed.
+    printed_outputs: BTreeMap<Digest, NodeId>,
     /// Results that are not reported yet, and how far each order's have been read.
     prefetched: BTreeMap<NodeId, JobResult>,
     result_cursors: BTreeMap<OrderId, u64>,
@@ -168,9 +173,11 @@ impl<'a> JobFollower<'a> {
             code,
             wait,
             form: OutputForm { raw: false, whole: false },
-            labeled: BTreeSet::new(),
+            is_private: false,
+            filtered: BTreeSet::new(),
             announced: BTreeMap::new(),
             reports: BTreeMap::new(),
+            printed_outputs: BTreeMap::new(),
             prefetched: BTreeMap::new(),
             result_cursors: BTreeMap::new(),
             waves: BTreeMap::new(),
@@ -184,15 +191,15 @@ impl<'a> JobFollower<'a> {
         Self { form, ..self }
     }
 
-    pub(crate) fn labeled(self, labeled: BTreeSet<NodeId>) -> Self {
-        Self { labeled, ..self }
+    pub(crate) fn filtered(self, filtered: BTreeSet<NodeId>) -> Self {
+        Self { filtered, ..self }
     }
 
     fn follows_all(&self, only: &[String]) -> bool {
-        only.is_empty() && self.labeled.is_empty()
+        only.is_empty() && self.filtered.is_empty()
     }
 
-    /// Reports on the labeled nodes and those in `node_filter`, or on all if there are neither. Fails unless the job succeeded on each.
+    /// Reports on the filtered nodes and those in `node_filter`, or on all if there are neither. Fails unless the job succeeded on each.
     pub(crate) async fn follow_and_report(mut self, node_filter: &[String]) -> Result<(), Failure> {
         let (mut last_online, started_at) = (BTreeMap::new(), Instant::now());
         loop {
@@ -361,12 +368,12 @@ impl<'a> JobFollower<'a> {
         }
         view.nodes.retain(|node| {
             self.follows_all(node_filter)
-                || self.labeled.contains(&node.node_id)
+                || self.filtered.contains(&node.node_id)
                 || node_filter.iter().any(|text| is(node, text))
         });
         match view.nodes.len() {
-            0 if !self.labeled.is_empty() => {
-                Err(FollowError::NotNamed(self.code.clone(), "any node with that label".to_owned()).into())
+            0 if !self.filtered.is_empty() => {
+                Err(FollowError::NotNamed(self.code.clone(), "any node that matches".to_owned()).into())
             }
             0 => Err(FollowError::NoNodes(self.code.clone()).into()),
             2.. if self.form.raw => Err(FollowError::RawNeedsOne.into()),
@@ -402,18 +409,19 @@ impl<'a> JobFollower<'a> {
         node: &NodeProgress,
     ) -> Result<Result<JobProduct, String>, CallError> {
         let (client, id, is_script) = (&self.session.client, &node.node_id, view.kind == OrderKind::Exec);
+        let order = self.order_for(view, id);
         if node.has_result
             && let Some(result) = self.prefetched.remove(id)
         {
-            return Ok(Ok((self.output_with_log(&result), result.updates)));
+            return Ok(self.decrypt_result(view.kind, order, result));
         }
-        let order = self.order_for(view, id);
         let output = match node.stage {
             _ if node.has_result => {
                 let code = &order.verification_code();
-                self.with_retries(|| client.fetch_order_result(code, id))
-                    .await
-                    .map(|view| (self.output_with_log(&view.result), view.result.updates))
+                match self.with_retries(|| client.fetch_order_result(code, id)).await {
+                    Ok(found) => return Ok(self.decrypt_result(view.kind, order, found.result)),
+                    Err(error) => Err(error),
+                }
             }
             _ if is_script && node.summary.is_some() => {
                 return Ok(Err("it never arrived, or the controller no longer keeps it".to_owned()));
@@ -429,6 +437,16 @@ impl<'a> JobFollower<'a> {
             Err(refusal @ CallError::Refused(_)) => Ok(Err(refusal.to_string())),
             output => output.map(Ok),
         }
+    }
+
+    fn decrypt_result(&mut self, kind: OrderKind, order: OrderId, result: JobResult) -> Result<JobProduct, String> {
+        let Some(sealed) = result.log.as_ref().filter(|_| kind == OrderKind::Exec) else {
+            return Ok((self.output_with_log(&result), result.updates));
+        };
+        self.is_private = true;
+        let key = self.session.client.identity().and_then(|me| encryption::load_own_key(me).ok()?);
+        let output = key.and_then(|key| JobOutput::unseal(sealed, order, &key));
+        Ok((output.ok_or("it is encrypted for the owners' logins that existed when the order was signed")?, None))
     }
 
     /// Returns a job's output, and after it what the node has encrypted for the owners.
@@ -472,6 +490,7 @@ impl<'a> JobFollower<'a> {
             && omitted_bytes > 0
             && node.has_result
             && view.kind == OrderKind::Exec
+            && !self.is_private
         {
             if self.form.raw || self.form.whole {
                 match self.fetch_whole_output(self.order_for(view, &node.node_id), &node.node_id, cut).await {
@@ -518,7 +537,9 @@ impl<'a> JobFollower<'a> {
             let label = if verdict == JobVerdict::Succeeded { "note" } else { "reason" };
             text.extend(node.reported_end_reason().map(|reason| format!("  {label}: {reason}\n")));
             text.extend(report.updates.as_deref().map(|result| format_update_facts(&install_result_sections(result))));
-            if report.updates.is_none() || verdict != JobVerdict::Succeeded {
+            if let Some(other) = self.find_equal_output(view.kind, node, &report.output) {
+                text += &format!("  The same output as {other}.\n");
+            } else if report.updates.is_none() || verdict != JobVerdict::Succeeded {
                 // The margin keeps one node's output from passing for the result of another.
                 text.extend(report.output.lines().map(|line| format!("  | {line}\n")));
             }
@@ -534,6 +555,15 @@ impl<'a> JobFollower<'a> {
         }
         self.reports.insert(node.node_id.clone(), report);
         Ok(())
+    }
+
+    /// Returns the name of another node under which this output of a script was printed, or remembers it for this one.
+    fn find_equal_output(&mut self, kind: OrderKind, node: &NodeProgress, output: &str) -> Option<String> {
+        if kind != OrderKind::Exec || output.is_empty() {
+            return None;
+        }
+        let first = self.printed_outputs.entry(Digest::of(output.as_bytes())).or_insert_with(|| node.node_id.clone());
+        Some(self.reports.get(first).filter(|_| *first != node.node_id)?.progress.display_name())
     }
 
     fn describe_retry(&self) -> Option<String> {

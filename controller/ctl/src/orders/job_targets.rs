@@ -21,7 +21,7 @@ use crate::orders::rollout::{JobPlan, WaveOptions};
 use crate::problem::{Failure, USAGE, problems};
 use crate::roster::check_policy_allows;
 use crate::select::registered::find_registered;
-use crate::select::{NodeChoice, Selection, SelectionError, merge_selectors};
+use crate::select::{NodeChoice, Selection, SelectionError};
 use crate::session::Session;
 use crate::trust;
 use crate::trust::verified::Trust;
@@ -31,6 +31,8 @@ problems! {
     enum TargetError {
         NodeAsFile(file: String) = "", USAGE, ["{} is a node, but a script file was expected", escape(file)],
             ["To run a command, give it with -c. To run the file of that name, write ./{}", escape(file)];
+        Unschedulable = "", USAGE, ["--every: a schedule cannot choose its nodes by a pattern or with !="],
+            ["give those nodes a label and choose that, or name each of them"];
         NamesAndLabels = "", USAGE, ["--every: a schedule covers either named nodes or a label"], ["give those nodes the label too, or make two schedules"];
     }
 }
@@ -129,10 +131,11 @@ impl<'a> JobTargets<'a> {
 
     /// Returns the labels that chose them, which are empty for `--all`. `None` if they were named.
     pub(crate) fn labels(&self) -> Result<Option<Labels>, Failure> {
-        let NodeChoice { label, all, .. } = &self.options.nodes;
-        match (*all || !label.is_empty(), self.selection.typed.is_empty()) {
+        let choice = &self.options.nodes;
+        match (choice.all || choice.has_filter(), self.selection.typed.is_empty()) {
             (false, _) => Ok(None),
-            (true, true) => Ok(Some(merge_selectors(label)?)),
+            (true, true) if choice.all => Ok(Some(Labels::default())),
+            (true, true) => Ok(Some(choice.plain_labels().ok_or(TargetError::Unschedulable)?)),
             (true, false) => Err(TargetError::NamesAndLabels.into()),
         }
     }

@@ -9,7 +9,7 @@ use lucia_people::api::agents::{AgentLine, Obstacle, describe_old_agent};
 use lucia_people::api::uploads::release_option;
 use lucia_proto::base::limits::ORDER_NODES_MAX;
 use lucia_proto::base::text::pluralize;
-use lucia_proto::orders::{Actor, Body, OrderDescription, ParsedDraft};
+use lucia_proto::orders::{Actor, Body, OrderDescription, ParsedDraft, ScriptInputs};
 use lucia_proto::owners::policy::Rule;
 use lucia_proto::register::Register;
 
@@ -149,7 +149,11 @@ fn action_lines(order: &ParsedDraft<'_>, width: Option<usize>) -> Vec<String> {
 fn is_hash_line(body: &Body, line: &str) -> bool {
     let body = body.work();
     line.ends_with(&match body {
-        Body::Exec(exec) if body.files().is_empty() => exec.script.sha256().to_string(),
+        Body::Exec(exec) => {
+            let is_shown = exec.script.inline_text().is_some() || exec.inputs.is_private();
+            let starts = [ScriptInputs::SECRETS_LINE, ScriptInputs::READER_LINE].into_iter();
+            return starts.chain(is_shown.then_some("Script SHA-256 ")).any(|start| line.starts_with(start));
+        }
         Body::InstallUpdates(_) | Body::Restart(_) => return line.starts_with("Script SHA-256 "),
         Body::ExecStop(stop) => stop.order.to_string(),
         Body::Cancel(cancel) => cancel.order.to_string(),
@@ -219,7 +223,7 @@ async fn fetch_obstacle_warnings(client: &Client, register: &Register, orders: &
         kinds.flat_map(|kind| Obstacle::ALL.map(|obstacle| (kind, obstacle))).filter_map(|(kind, obstacle)| {
             warning(&|agent| agent.obstacle_for(kind) == Some(obstacle), &obstacle.describe(kind))
         });
-    let old_agents = describe_old_agent(body).and_then(|text| warning(&|agent| agent.lacks_patch_runs, text));
+    let old_agents = describe_old_agent(body).and_then(|(feature, text)| warning(&|agent| agent.lacks(feature), text));
     let mut warnings = Vec::from_iter(obstacles.chain(old_agents));
     // An invalid policy has the same text for every kind.
     warnings.dedup();

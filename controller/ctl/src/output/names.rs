@@ -1,4 +1,4 @@
-//! Display names for the node ids in events and the audit log.
+//! Display names for the node ids in lists, events and the audit log.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,9 @@ use lucia_people::api::host_api::{EVENTS_PER_ANSWER_MAX, EventsView};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::EVENTS_MAX;
 use lucia_proto::base::names::Hostname;
+use lucia_proto::owners::owner::{OwnerId, OwnerName};
 use lucia_proto::pki::key::VerificationCode;
+use serde::Serialize;
 
 use crate::call_error::CallError;
 use crate::client::Client;
@@ -70,6 +72,31 @@ impl DisplayNames {
             let code = id.as_str().get(..12).and_then(|text| text.parse::<VerificationCode>().ok());
             code.map_or_else(|| id.to_string(), |code| code.to_string())
         })
+    }
+}
+
+/// What `--json` prints for a list that has ids where its table has names.
+#[derive(Serialize)]
+pub(crate) struct NamedList<'a, T> {
+    #[serde(flatten)]
+    list: &'a T,
+    /// By the id of a node or a person.
+    names: BTreeMap<String, String>,
+}
+
+impl<'a, T> NamedList<'a, T> {
+    pub(crate) const fn new(list: &'a T) -> Self {
+        Self { list, names: BTreeMap::new() }
+    }
+
+    pub(crate) fn with_nodes<'b>(mut self, names: &DisplayNames, ids: impl Iterator<Item = &'b NodeId>) -> Self {
+        self.names.extend(ids.filter_map(|id| Some((id.to_string(), names.known.get(id)?.clone()))));
+        self
+    }
+
+    pub(crate) fn with_owners(mut self, owners: &BTreeMap<OwnerId, OwnerName>) -> Self {
+        self.names.extend(owners.iter().map(|(id, name)| (id.to_string(), name.to_string())));
+        self
     }
 }
 

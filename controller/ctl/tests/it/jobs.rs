@@ -8,7 +8,7 @@ use lucia_people::api::order_state::NodeStage;
 use lucia_people::api::owner_api::DraftView;
 use lucia_proto::node::liveness::Liveness;
 use lucia_proto::node::output::OutputBuffer;
-use lucia_proto::orders::{Body, Draft, Exec, Interpreter, OrderId, OrderKind, Script, Terms};
+use lucia_proto::orders::{Body, Draft, Exec, Interpreter, OrderId, OrderKind, Script, ScriptInputs, Terms};
 use lucia_proto::test_support::{OrderWorld, TestNode, saved_forms};
 
 use crate::orders::{
@@ -87,7 +87,7 @@ fn result_json(id: impl Display, bytes: &[u8]) -> String {
     format!(r#"{{"nodeId":"{id}","receivedAt":"2026-01-01T00:00:03Z","result":{result}}}"#)
 }
 
-fn serve_result(node: &TestNode, bytes: &[u8]) -> Step {
+pub(crate) fn serve_result(node: &TestNode, bytes: &[u8]) -> Step {
     answer(format!("GET /api/host/orders/*/results/{}", node.node_id), result_json(&node.node_id, bytes))
 }
 
@@ -453,6 +453,7 @@ fn padding_does_not_hide_part_of_a_drafted_script() {
         timeout_seconds: 9,
         memory_mib: None,
         account: None,
+        inputs: ScriptInputs::default(),
     });
     let draft = Draft::new(world.head(OrderKind::Exec), &body).unwrap();
     let code = draft.parse().unwrap().verification_code();
@@ -477,9 +478,13 @@ fn label_narrows_result_and_stop_to_nodes_of_the_order() {
     let world = world();
     let (site, done) = (Workstation::alice(&world, 1), exited_stage(0, false));
     let result = ["orders", "result", CODE, "--label", "role=db"];
-    serve(&world, &site, vec![serve_labels(&[&world.other]), serve_progress(FIRST, &[RUNNING, &done])]);
+    serve(
+        &world,
+        &site,
+        vec![serve_labels(&[&world.other]), serve_nodes(&world), serve_progress(FIRST, &[RUNNING, &done])],
+    );
     assert_exit(&site.run(&result), 0, world.other.hostname.as_str());
-    serve(&world, &site, vec![serve_labels(&[&world.other]), serve_progress(FIRST, &[&done])]);
+    serve(&world, &site, vec![serve_labels(&[&world.other]), serve_nodes(&world), serve_progress(FIRST, &[&done])]);
     site.assert_refused(&result, 66, "not_found");
 
     let mut head = world.head(OrderKind::Exec);

@@ -68,7 +68,7 @@ fn expected_refusal_and_its_fix_are_shown_before_signing() {
     let world = world();
     let line = |id: &NodeId, name: &Hostname, supported: bool| AgentLine {
         has_invalid_policy: false,
-        lacks_patch_runs: false,
+        missing_features: Vec::new(),
         node_id: id.clone(),
         hostname: name.clone(),
         version: None,

@@ -25,6 +25,7 @@ mod page;
 mod patch_runs;
 mod preflight;
 mod register;
+mod script_inputs;
 mod server;
 mod sessions;
 mod shortcuts;

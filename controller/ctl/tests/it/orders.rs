@@ -496,7 +496,7 @@ fn node_decisions_are_signed_orders() {
     let (node_id, hostname) = (world.node.node_id.clone(), world.node.hostname.clone());
     let line = AgentLine {
         has_invalid_policy: false,
-        lacks_patch_runs: false,
+        missing_features: Vec::new(),
         node_id,
         hostname,
         version: None,

@@ -106,7 +106,7 @@ fn old_agent_is_named_and_gets_no_unreadable_order() {
     let site = Workstation::alice(&world, 1);
     site.write("drain.sh", "#!/bin/bash\ndrain\n", 0o644);
     let (drain, old) = (site.path("drain.sh"), &world.other);
-    let line = json!({"nodeId": old.node_id, "hostname": old.hostname, "kinds": [], "lacksPatchRuns": true});
+    let line = json!({"nodeId": old.node_id, "hostname": old.hostname, "kinds": [], "missingFeatures": ["patch-runs"]});
     let agents = || respond_with(AGENTS, &json!({"serverTime": world.now, "agents": [line]}));
 
     let server = serve(&world, &site, steps(&world, [agents(), accept_draft(), accept_signature()]));

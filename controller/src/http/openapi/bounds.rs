@@ -25,7 +25,7 @@ pub(super) fn member_bound(type_name: &str, key: &str) -> Option<Value> {
         ("Interface", "addresses") => items(ADDRESSES_PER_INTERFACE_MAX),
         ("Disk", "sizeBytes") => json!({"maximum": DISK_BYTES_MAX}),
         ("OnboardingView", "devices") => items(MACHINES_MAX),
-        ("AgentLine", "kinds") => items(32),
+        ("AgentLine", "kinds" | "missingFeatures") => items(32),
         ("AgentsView", "agents") => items(NODES_PER_ANSWER_MAX),
         ("NodesView", "nodes") => items(NODES_PER_ANSWER_MAX),
         ("NodeView", "gpus") => items(GPUS_MAX),

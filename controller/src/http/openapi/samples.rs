@@ -214,7 +214,7 @@ fn fleet_views() -> Vec<Sample> {
                 "serverTime": AT, "next": "web-1",
                 "agents": [{
                     "nodeId": ID, "hostname": "web-1", "version": "0.2.0", "release": HASH, "packageVersion": "0.1.0", "hasInvalidPolicy": true,
-                    "lastUpdate": agent_update(), "isRemoved": true, "lacksPatchRuns": true,
+                    "lastUpdate": agent_update(), "isRemoved": true, "missingFeatures": ["patch-runs"],
                     "kinds": [{"kind": "ssh-key", "carried": true, "rule": "two-owners"}],
                 }],
             }),

@@ -3,7 +3,7 @@
 use lucia_people::api::jobs::{NodeProgress, ProgressView};
 use lucia_people::api::waves::{RolloutView, WaveRules};
 use lucia_proto::node::output::OutputBuffer;
-use lucia_proto::orders::{Draft, Exec, Interpreter, Script};
+use lucia_proto::orders::{Draft, Exec, Interpreter, Script, ScriptInputs};
 
 use super::*;
 
@@ -22,8 +22,13 @@ fn render_job(frame: &PageContext, stages: &[&str], printed: &str) -> String {
         timeout_seconds: 60,
         memory_mib: None,
         account: None,
+        inputs: ScriptInputs::default(),
     });
-    let draft = Draft::new(OrderWorld::new(time(NOW)).head(OrderKind::Exec), &body).unwrap();
+    render_body(frame, &body, stages, printed)
+}
+
+fn render_body(frame: &PageContext, body: &Body, stages: &[&str], printed: &str) -> String {
+    let draft = Draft::new(OrderWorld::new(time(NOW)).head(OrderKind::Exec), body).unwrap();
     let line = DraftLine { kind: OrderKind::Exec, about: body.summary(), ..draft_line(DraftState::Running) };
     let node = |(at, stage)| -> NodeProgress {
         from_json(&format!(r#"{{"nodeId":"{at:032x}","hostname":"n{at}","stage":{stage}}}"#))
@@ -125,4 +130,25 @@ fn failures_come_first_and_equal_output_is_shown_once() {
     assert_eq!(text.matches("same-output").count(), 2);
     let (_, nodes) = text.split_once("plain-list jobs").unwrap();
     assert!(nodes.find("tag bad").unwrap() < nodes.find("tag ok").unwrap(), "{nodes}");
+}
+
+#[test]
+fn form_repeats_a_script_only_with_all_its_inputs() {
+    let file = serde_json::json!({"sha256": Digest::ZERO, "size": 9});
+    let reader = lucia_proto::pki::key::Base64PublicKey(lucia_proto::test_support::key(1).public().clone());
+    for (inputs, is_repeated) in [
+        (serde_json::json!({"arguments": ["hunter2"], "environment": [{"name": "A", "value": "hunter2"}]}), true),
+        (serde_json::json!({"arguments": ["hunter2", ""]}), false),
+        (serde_json::json!({"environment": [{"name": "A", "value": "hunter2\n"}]}), false),
+        (serde_json::json!({"arguments": ["hunter2"], "secrets": {"names": ["TOKEN"], "file": file}}), false),
+        (serde_json::json!({"arguments": ["hunter2"], "readers": [reader]}), false),
+    ] {
+        let is_private = inputs.get("readers").is_some();
+        let script = if is_private { file.clone() } else { "aWQ=".into() };
+        let body = serde_json::json!({"interpreter": "sh", "script": script, "timeoutSeconds": 1, "inputs": inputs});
+        let body = Body::parse(OrderKind::Exec, &body.to_string()).unwrap();
+        let [owner, viewer] = [frame(""), snapshot::viewer("")].map(|it| render_body(&it, &body, &[&exited(0)], ""));
+        assert!(owner.contains("hunter2") && !viewer.contains("hunter2"), "{inputs}");
+        assert_eq!([owner.contains("#again="), owner.contains("No output")], [is_repeated, !is_private], "{inputs}");
+    }
 }

@@ -530,7 +530,7 @@ impl Orders {
         (act.kind, act.about, act.state) = (Some(entry.kind()), entry.about(), Some(entry.state_from(&stages, now)));
         act.is_stored = true;
         let script = if let (Body::Exec(exec), true) = (entry.body.work(), with_script) {
-            Some(exec.script.clone())
+            (!exec.inputs.is_private()).then(|| exec.script.clone())
         } else {
             None
         };

@@ -13,12 +13,15 @@ use lucia_proto::node::agent_update::{LastUpdate, PACKAGE_VERSION, UpdateStage};
 use lucia_proto::node::feature::FeatureName;
 use lucia_proto::node::heartbeat::{HeartbeatFields, Message};
 use lucia_proto::node::updates::PATCH_RUNS;
-use lucia_proto::orders::{Body, OrderKind};
+use lucia_proto::orders::{Body, OrderKind, SCRIPT_INPUTS};
 use lucia_proto::owners::policy::Rule;
 use serde::{Deserialize, Serialize};
 
 /// What every list says of a removed node.
 pub const REMOVED: &str = "removed, access not yet withdrawn";
+
+/// The features without which an agent refuses some orders of a kind that it knows.
+const ORDER_FEATURES: [&str; 2] = [PATCH_RUNS, SCRIPT_INPUTS];
 
 /// Response of `GET /api/host/agents`.
 #[serde_with::skip_serializing_none]
@@ -60,9 +63,9 @@ pub struct AgentLine {
     /// Whether its policy file cannot be used, so that it refuses new orders.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_invalid_policy: bool,
-    /// Whether the agent is too old for lists of versions, for the steps of a patch run, and to check its health.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub lacks_patch_runs: bool,
+    /// What the agent is too old for: `patch-runs`, `script-inputs`, or both.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing_features: Vec<FeatureName>,
 }
 
 /// The last update of a node's agent, as the node reports it.
@@ -169,6 +172,7 @@ impl AgentLine {
             Some(AgentKind { kind: kind.as_str().parse().ok()?, supported: supported.contains(kind), rule })
         };
         let kinds = agent::node_order_kinds().filter_map(kind).collect();
+        let missing = ORDER_FEATURES.into_iter().filter(|feature| !heartbeat.features.has(feature));
         Self {
             node_id,
             hostname,
@@ -179,8 +183,14 @@ impl AgentLine {
             kinds,
             is_removed: false,
             has_invalid_policy: heartbeat.extensions.get(agent::INVALID_POLICY).is_some(),
-            lacks_patch_runs: !heartbeat.features.has(PATCH_RUNS),
+            missing_features: missing.filter_map(|feature| feature.parse().ok()).collect(),
         }
+    }
+
+    /// Returns whether the agent is too old for a feature that some orders need.
+    #[must_use]
+    pub fn lacks(&self, feature: &str) -> bool {
+        self.missing_features.iter().any(|missing| missing.as_str() == feature)
     }
 
     /// Returns what blocks an order of this kind; `None` also for kinds that nodes do not carry out.
@@ -224,20 +234,22 @@ impl AgentLine {
     }
 }
 
-/// Says what an agent that [lacks patch runs](AgentLine::lacks_patch_runs) does with this order, unless that is the same.
+/// Returns the feature that this order needs, if any, and what an agent that [lacks](AgentLine::lacks) it does.
 #[must_use]
-pub fn describe_old_agent(body: &Body) -> Option<&'static str> {
-    let is_refused = match body {
-        Body::InstallUpdates(install) => install.needs_patch_runs(),
-        Body::Restart(restart) => !restart.steps.is_default(),
-        Body::RestartService(_) => false,
+pub fn describe_old_agent(body: &Body) -> Option<(&'static str, &'static str)> {
+    let (feature, is_refused) = match body.work() {
+        Body::InstallUpdates(install) => (PATCH_RUNS, install.needs_patch_runs()),
+        Body::Restart(restart) => (PATCH_RUNS, !restart.steps.is_default()),
+        Body::RestartService(_) => (PATCH_RUNS, false),
+        Body::Exec(exec) if !exec.is_plain() => (SCRIPT_INPUTS, true),
         _ => return None,
     };
-    Some(if is_refused {
+    let effect = if is_refused {
         "the agent is too old for this order, and will refuse it; update it with luciactl agents update"
     } else {
         "the agent is too old to check the node's health afterwards; update it with luciactl agents update"
-    })
+    };
+    Some((feature, effect))
 }
 
 impl Obstacle {

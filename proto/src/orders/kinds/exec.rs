@@ -7,14 +7,16 @@ use serde::de::{self, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use thiserror::Error;
 
+use super::script_inputs::ScriptInputs;
 use crate::base::bounded::{OutOfBounds, ensure};
 use crate::base::bytes::Base64;
 use crate::base::digest::Digest;
 use crate::base::ids::NodeId;
-use crate::base::limits::{SCRIPT_FILE_MAX, SCRIPT_MAX, SCRIPT_MEMORY_MIB, SCRIPT_SECONDS_MAX};
+use crate::base::limits::{SCRIPT_ENVELOPE_MAX, SCRIPT_FILE_MAX, SCRIPT_MAX, SCRIPT_MEMORY_MIB, SCRIPT_SECONDS_MAX};
 use crate::base::names::AccountName;
 use crate::base::text::{format_bytes, parse_duration};
 use crate::orders::body::{Actor, Flow, MisleadingText, OrderBody, OrderFile, quote_lines};
+use crate::owners::owner::OwnerId;
 
 /// The program that runs a script.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::Display, strum::EnumString)]
@@ -133,7 +135,7 @@ impl fmt::Debug for Script {
 pub enum OrderScript {
     /// It is in the order.
     Inline(Script),
-    /// A file of up to 1 MiB, which nodes download.
+    /// A file of up to 1 MiB, which nodes download. That of a private script is an envelope.
     File(OrderFile),
 }
 
@@ -220,9 +222,41 @@ pub struct Exec {
     pub memory_mib: Option<u32>,
     /// The local account that it runs as; root if absent.
     pub account: Option<AccountName>,
+    /// Its arguments, variables, secrets and readers.
+    #[serde(default, skip_serializing_if = "ScriptInputs::is_empty")]
+    pub inputs: ScriptInputs,
 }
 
 impl Exec {
+    /// Returns whether it has no arguments, variables or secrets, and is not private.
+    #[must_use]
+    pub fn is_plain(&self) -> bool {
+        self.inputs.is_empty()
+    }
+
+    /// Returns the purpose of a private script's envelope.
+    #[must_use]
+    pub fn script_purpose(&self, issuer: &OwnerId) -> String {
+        format!("script {}", self.binding(issuer))
+    }
+
+    /// Returns the purpose of the secrets' envelope.
+    #[must_use]
+    pub fn secrets_purpose(&self, issuer: &OwnerId) -> String {
+        format!("secrets {} {}", self.binding(issuer), self.script.sha256())
+    }
+
+    /// Covers the issuer and all that decides where an envelope's contents go, so that it opens in no other order.
+    fn binding(&self, issuer: &OwnerId) -> Digest {
+        let ScriptInputs { arguments, environment, secrets: _, readers } = &self.inputs;
+        let mut text = format!("{issuer}\0{}\0{}\0", self.interpreter, self.user());
+        text.extend(arguments.iter().map(|argument| format!("a{argument}\0")));
+        text.extend(environment.iter().map(|variable| format!("e{}={}\0", variable.name, variable.value)));
+        text.extend(self.inputs.secret_names().iter().map(|name| format!("s{name}\0")));
+        text.extend(readers.iter().map(|reader| format!("r{reader}\0")));
+        Digest::of(text.as_bytes())
+    }
+
     /// The name of the account that it runs as.
     #[must_use]
     pub fn user(&self) -> &str {
@@ -238,8 +272,16 @@ impl OrderBody for Exec {
 
     fn check_head(&self, _: &[NodeId], _: Option<&str>) -> Result<(), OutOfBounds> {
         ensure((1..=SCRIPT_SECONDS_MAX).contains(&self.timeout_seconds), "timeoutSeconds", "1 to 86400")?;
-        let sizes = 1..=SCRIPT_FILE_MAX as u64;
-        ensure(self.files().iter().all(|file| sizes.contains(&file.size)), "size", "1 byte to 1 MiB")?;
+        match (&self.script, self.inputs.is_private()) {
+            (OrderScript::Inline(_), is_private) => ensure(!is_private, "script", "a file, if it is private"),
+            (OrderScript::File(file), true) => {
+                ensure((1..=SCRIPT_ENVELOPE_MAX).contains(&file.size), "size", "1 byte to 8 MiB")
+            }
+            (OrderScript::File(file), false) => {
+                ensure((1..=SCRIPT_FILE_MAX as u64).contains(&file.size), "size", "1 byte to 1 MiB")
+            }
+        }?;
+        self.inputs.check()?;
         ensure(self.memory_mib.is_none_or(|mib| SCRIPT_MEMORY_MIB.contains(&mib)), "memoryMib", "16 to 1048576")
     }
 
@@ -247,28 +289,44 @@ impl OrderBody for Exec {
         self.script.inline_text().map_or(Ok(()), |text| self.interpreter.check_reads_as_shown(text))
     }
 
+    /// The script is last, because that is the file which the controller gives to people.
     fn files(&self) -> Vec<OrderFile> {
-        if let OrderScript::File(file) = self.script { vec![file] } else { Vec::new() }
+        let script = if let OrderScript::File(file) = self.script { Some(file) } else { None };
+        self.inputs.secrets.iter().map(|secrets| secrets.file).chain(script).collect()
     }
 
     fn describe(&self, lines: &mut Vec<String>) {
-        let Self { interpreter, script, timeout_seconds, memory_mib, .. } = self;
+        let Self { interpreter, script, timeout_seconds, memory_mib, account: _, inputs } = self;
         let (user, memory) =
             (self.user(), memory_mib.map(|mib| format!(" and with {mib} MiB of memory")).unwrap_or_default());
         lines.push(format!("Runs this {interpreter} script as {user}, for at most {timeout_seconds} s{memory}:"));
         match script {
             OrderScript::Inline(script) => lines.extend(quote_script(script.as_str())),
+            OrderScript::File(file) if inputs.is_private() => {
+                lines.push(format!("  A private script, which is encrypted like its output ({} bytes)", file.size));
+            }
             OrderScript::File(file) => {
                 lines.push(format!("  A file of {} ({} bytes)", format_bytes(file.size), file.size))
             }
         }
         lines.push(format!("Script SHA-256 {}", script.sha256()));
+        inputs.describe(lines);
     }
 
-    /// Viewers read lists, so this quotes nothing of the script.
+    /// Viewers read lists, so this quotes nothing of the script or its inputs.
     fn summary(&self) -> String {
-        let noun = if self.files().is_empty() { "script" } else { "script file" };
-        format!("{} {noun} {:.8} as {}", self.interpreter, self.script.sha256().to_string(), self.user())
+        let Self { interpreter, script, inputs, .. } = self;
+        let noun = match script {
+            OrderScript::Inline(_) => "script",
+            OrderScript::File(_) if inputs.is_private() => "private file",
+            OrderScript::File(_) => "script file",
+        };
+        let with = match inputs.secrets {
+            Some(_) => " with secrets",
+            None if inputs.arguments.is_empty() && inputs.environment.is_empty() => "",
+            None => " with inputs",
+        };
+        format!("{interpreter} {noun} {:.8} as {}{with}", script.sha256().to_string(), self.user())
     }
 
     #[cfg(any(test, feature = "test-support"))]
@@ -279,6 +337,7 @@ impl OrderBody for Exec {
             timeout_seconds: 60,
             memory_mib: None,
             account: None,
+            inputs: ScriptInputs::default(),
         }
     }
 }

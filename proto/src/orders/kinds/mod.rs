@@ -16,6 +16,7 @@ pub(super) mod restart;
 pub(super) mod restart_service;
 pub(super) mod run_steps;
 pub(super) mod schedule;
+pub(super) mod script_inputs;
 pub(super) mod ssh_key;
 pub(super) mod stack;
 pub(super) mod update_agent;

@@ -29,7 +29,7 @@ use lucia_proto::base::challenge::Nonce;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::ORDER_LIFETIME_MAX;
-use lucia_proto::orders::{Body, Draft, Exec, Interpreter, OrderHead, OrderId, Script, Terms};
+use lucia_proto::orders::{Body, Draft, Exec, Interpreter, OrderHead, OrderId, Script, ScriptInputs, Terms};
 use lucia_proto::owners::owner::Role;
 use lucia_proto::pki::key::PrivateKey;
 use lucia_proto::test_support::TestOwner;
@@ -105,6 +105,7 @@ impl Jobs {
             timeout_seconds: 1 + self.drafted / 2 % 4,
             memory_mib: None,
             account: None,
+            inputs: ScriptInputs::default(),
         });
         let nonce = Nonce::from_bytes(Digest::of(&self.drafted.to_be_bytes()).as_bytes());
         let head = OrderHead {

@@ -27,7 +27,7 @@ problems! {
         Script(option: &'static str, why: String) = "script_invalid", USAGE, ["{option}: {why}"];
         TooLarge(bytes: usize) = "order_too_large", USAGE,
             ["nothing was ordered: the order has {}, and the limit is {}.", format_bytes(*bytes as u64), format_bytes(ORDER_BODY_MAX as u64)],
-            ["Shorten its scripts. For a long list of packages, choose the nodes of one release at a time, or sign no list with --latest."];
+            ["Shorten its scripts or arguments. For a long list of packages, choose the nodes of one release at a time, or sign no list with --latest."];
         OldAgents(nodes: String) = "nodes_left_out", NOT_DONE, ["these nodes were left out, because their agent is too old: {nodes}"],
             ["update it with luciactl agents update, and run this command again"];
     }
@@ -96,14 +96,15 @@ pub(in crate::commands) fn require_fit(body: &Body) -> Result<(), Failure> {
 pub(in crate::commands) struct OldAgents(Option<String>);
 
 impl OldAgents {
-    /// Leaves them out and names them. `alternative` says what they could do instead. Fails if no node is left.
+    /// Leaves out those that lack `feature`, and names them. `alternative` says what they could do instead. Fails if no node is left.
     pub(in crate::commands) async fn leave_out(
         session: &Session,
         targets: &mut JobTargets<'_>,
+        feature: &str,
         alternative: &str,
     ) -> Result<Self, Failure> {
         let mut agents: Vec<AgentLine> = fetch_rows(&session.client, targets.register()?, targets.ids()).await?;
-        agents.retain(|agent| agent.lacks_patch_runs);
+        agents.retain(|agent| agent.lacks(feature));
         agents.iter().for_each(|agent| targets.leave_out(&agent.node_id));
         let old = Self(abbreviated_list(agents.iter().map(|agent| &agent.hostname), session.out.wide));
         if let Some(names) = &old.0 {

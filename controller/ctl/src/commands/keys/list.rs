@@ -9,6 +9,7 @@ use serde::Serialize;
 
 use crate::orders::state_orders;
 use crate::output::Output;
+use crate::output::names::NamedList;
 use crate::output::terminal::format_time;
 use crate::output::text::abbreviated_list;
 use crate::problem::Failure;
@@ -40,7 +41,7 @@ pub(super) async fn list_keys(session: &Session, choice: &NodeChoice) -> Result<
     let register = trust::fetch_register(client).await.map(|(register, _)| register).unwrap_or_default();
     let removed = || nodes.iter().filter(|node| register.removal(&node.node_id).is_some());
     let list = KeyList { nodes: &nodes, removed: removed().map(|node| &node.node_id).collect() };
-    session.out.print(&list, || {
+    session.out.print(&NamedList::new(&list).with_owners(&owners), || {
         let removed = abbreviated_list(removed().map(|node| &node.hostname), true);
         let removed =
             removed.map(|names| format!("\n{names}: removed, access not yet withdrawn. See luciactl why NODE.\n"));

@@ -31,7 +31,7 @@ pub(super) fn choose_checker(
     hosts: &[NodeStacks],
     known: &BTreeSet<NodeId>,
 ) -> Option<NodeStacks> {
-    let is_typed = !options.nodes.all && options.nodes.label.is_empty();
+    let is_typed = !options.nodes.all && !options.nodes.has_filter();
     let ready = hosts.iter().filter(|host| {
         host.state == Liveness::Online
             && host.opens_encrypted_stacks

@@ -12,8 +12,7 @@ use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::text::escape;
 use lucia_proto::orders::{Draft, OrderKind, StackAction, StackDeploy, short_revision_id};
-use lucia_proto::pki::envelope::{EnvelopeError, Recipient, has_recipients};
-use lucia_proto::pki::key::NodePublicKey;
+use lucia_proto::pki::envelope::{EnvelopeError, has_recipients};
 use lucia_proto::register::{Authority, Register};
 use lucia_proto::stacks::archive::pack;
 use lucia_proto::stacks::files::StackFiles;
@@ -27,6 +26,7 @@ use crate::encryption::Readers;
 use crate::files::display_path;
 use crate::keys::owner_key::OwnerKeyError;
 use crate::orders::job_targets::{JobOptions, JobTargets};
+use crate::orders::node_keys::check_keys;
 use crate::orders::rollout::{JobPlan, WaveOptions};
 use crate::orders::state_orders;
 use crate::output::print_note;
@@ -171,7 +171,7 @@ impl DeployArgs {
     }
 
     fn labels(&self) -> Option<Text<1, 256>> {
-        self.options.nodes.label.iter().map(ToString::to_string).collect::<Vec<_>>().join(",").parse().ok()
+        self.options.nodes.plain_labels()?.to_string().parse().ok()
     }
 }
 
@@ -262,7 +262,7 @@ impl<'a> ShownDeploy<'a> {
 
     async fn submit(&self, session: &Session, me: &OwnerIdentity) -> Result<Draft, Failure> {
         let options = &self.args.options;
-        if options.nodes.all {
+        if options.nodes.takes_unlabeled_nodes() {
             match names_joined_by_token(self.targets.register()?, self.targets.ids()) {
                 Some(names) if options.yes => return Err(DeployError::JoinedByToken(names).into()),
                 Some(names) => {
@@ -353,22 +353,6 @@ fn require_docker(hosts: &[NodeStacks]) -> Result<(), DeployError> {
     let lacking = hosts.iter().filter(|host| host.runtime == Some(RuntimeStatus::NotInstalled));
     let names: Vec<_> = lacking.map(|host| host.hostname.as_str()).collect();
     if names.is_empty() { Ok(()) } else { Err(DeployError::NoDocker(names.join(","))) }
-}
-
-/// Returns each node's public key, once it is checked against the full fingerprint of that member.
-fn check_keys(
-    register: &Register,
-    nodes: &BTreeSet<NodeId>,
-    hosts: &[NodeStacks],
-) -> Result<Vec<Recipient>, EnvelopeError> {
-    let hosts: std::collections::BTreeMap<_, _> = hosts.iter().map(|host| (&host.node_id, host)).collect();
-    let check = |node: &NodeId| {
-        let host = hosts.get(node);
-        let key = host.and_then(|host| NodePublicKey::from_pem(&host.public_key_pem).ok());
-        let key = key.filter(|key| register.member(node).is_some_and(|member| member.fingerprint == key.fingerprint()));
-        Recipient::of_node(node, key.ok_or_else(|| EnvelopeError::WrongKey(node.clone()))?)
-    };
-    nodes.iter().map(check).collect()
 }
 
 /// Shows the files of a signed deploy, encrypts them for another node, and signs their deploy to it.

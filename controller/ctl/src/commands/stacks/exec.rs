@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use clap::Args;
-use lucia_proto::orders::{Body, Draft, Exec, Interpreter, OrderKind, Script, parse_script_seconds};
+use lucia_proto::orders::{Body, Draft, Exec, Interpreter, OrderKind, Script, ScriptInputs, parse_script_seconds};
 use lucia_proto::stacks::names::StackName;
 use lucia_proto::stacks::status::ComposeName;
 
@@ -72,6 +72,7 @@ async fn submit_script(session: &Session, args: &StackExecArgs) -> Result<Draft,
         timeout_seconds: *timeout,
         memory_mib: None,
         account: None,
+        inputs: ScriptInputs::default(),
     };
     targets.submit(session, me, &Body::Exec(body), "", &BTreeSet::new()).await
 }

@@ -13,7 +13,7 @@ use lucia_proto::stacks::status::{ImageState, ServiceStatus};
 use tokio::time::{Instant, sleep};
 
 use super::show::{fetch_hosts, node_names};
-use crate::output::print_note;
+use crate::output::{as_list, print_note};
 use crate::problem::{Failure, UNAVAILABLE, problems};
 use crate::select::{NodeChoice, single_list};
 use crate::session::Session;
@@ -108,7 +108,7 @@ fn print_images(session: &Session, hosts: &[NodeStacks]) -> Result<(), Failure> 
             plain_cell(nodes),
         ]
     };
-    session.out.print(&hosts, || {
+    session.out.print(&as_list("nodes", hosts), || {
         let groups = group_stacks(hosts);
         let mut rows = Vec::from_iter(
             groups.iter().flat_map(|group| group.status.services.first.iter().map(move |it| row(group, it))),

@@ -23,7 +23,7 @@ use crate::call_error::malformed_response;
 use crate::commands::log_range::LogRange;
 use crate::commands::logs::{FOLLOW_GAP, fetch_page_with_retries, parse_time, parse_wanted_lines};
 use crate::output::text::{abbreviated_list, push_field, push_optional_field};
-use crate::output::{print_note, spinner, to_json, write_stdout};
+use crate::output::{as_list, print_note, spinner, to_json, write_stdout};
 use crate::problem::{Failure, NOT_FOUND, USAGE, problems};
 use crate::select::{NodeChoice, single_list};
 use crate::session::Session;
@@ -79,7 +79,7 @@ pub(super) async fn list_stacks(session: &Session, choice: &NodeChoice) -> Resul
             nodes,
         ]
     };
-    out.print(&hosts, || {
+    out.print(&as_list("nodes", &hosts), || {
         let (heading, empty) = (
             ["STACK", "STATE", "REVISION", "SERVICES", "NODES"],
             "No stacks yet. Deploy one with: luciactl stack deploy DIR --node NODE",
@@ -100,7 +100,9 @@ pub(crate) struct ShowStackArgs {
 pub(super) async fn show_stack(session: &Session, args: &ShowStackArgs) -> Result<(), Failure> {
     let hosts = fetch_hosts(session, Some(&args.name), &args.nodes).await?;
     let format = |group: &StackGroup<'_>| format_group(group, session.out.wide);
-    session.out.print(&hosts, || group_stacks(&hosts).iter().map(format).collect::<Vec<_>>().join("\n"))
+    session
+        .out
+        .print(&as_list("nodes", &hosts), || group_stacks(&hosts).iter().map(format).collect::<Vec<_>>().join("\n"))
 }
 
 fn format_group(group: &StackGroup<'_>, show_all: bool) -> String {
@@ -130,7 +132,7 @@ fn format_group(group: &StackGroup<'_>, show_all: bool) -> String {
 
 pub(super) async fn show_history(session: &Session, args: &ShowStackArgs) -> Result<(), Failure> {
     let hosts = fetch_hosts(session, Some(&args.name), &args.nodes).await?;
-    session.out.print(&hosts, || {
+    session.out.print(&as_list("nodes", &hosts), || {
         // Newest first. A rollout has several orders, and any of them names the revision.
         let mut rows = BTreeMap::<_, (_, Vec<_>)>::new();
         for (host, stack) in hosts.iter().filter_map(|host| Some((host, host.stack(&args.name)?))) {

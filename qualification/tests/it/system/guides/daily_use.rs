@@ -75,6 +75,11 @@ fn run_scripts(_: &Lab, fleet: &mut Quickstart) {
     let code = last_code(&alice.run("luciactl exec web-1 --yes --no-wait -c 'sleep 300'"));
     block("scripts.md#stop-a-script").with(CODE, &code).run(alice);
     block("scripts.md#save-a-script").run(alice);
+    alice.run(r#"echo 'echo "got $REGION $TOKEN $*"' | tee rotate.sh report.sh; printf hunter2 >token.txt"#);
+    assert!(block("scripts.md#pass-arguments-and-variables").run(alice).contains("got eu  --force now"));
+    assert!(block("scripts.md#pass-a-secret").run(alice).contains("got  ***"));
+    assert!(block("scripts.md#keep-a-script-private").run(alice).contains("  | got"));
+    assert!(block("luciactl.md#choose-nodes").run(alice).contains("web-2"));
     block("orders.md#see-what-happened").run(alice);
     block("orders.md#check-who-did-what").run(alice);
 }

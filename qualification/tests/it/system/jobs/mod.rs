@@ -11,6 +11,7 @@ mod real_servers;
 mod restarts;
 mod runtime;
 mod schedules;
+mod script_inputs;
 mod scripts;
 mod stack_owners;
 mod stacks;

@@ -6,7 +6,7 @@ use serde_json::Value;
 use super::owner::{assert_ends, luciactl_line, order};
 use crate::fleet::{assert_exit, eventually, sh};
 
-const MARKER: &str = "planted-marker-5e1d0b9c7a3f";
+pub(super) const MARKER: &str = "planted-marker-5e1d0b9c7a3f";
 
 /// No name here says that a file is secret.
 const WRITE_STACK: &str = r#"set -e; cd; mkdir -p scans-app/data scans-app/dir-$M; cd scans-app; chmod 777 data
@@ -29,7 +29,7 @@ END"#;
 
 /// Runs a script in a user's home, checks its exit status, and returns all that it printed.
 #[track_caller]
-fn run_as(fleet: &Quickstart, user: &str, code: i32, script: &str) -> String {
+pub(super) fn run_as(fleet: &Quickstart, user: &str, code: i32, script: &str) -> String {
     let output =
         fleet.laptop.exec(&["runuser", "-u", user, "--", "sh", "-c", &format!("cd; M={MARKER}; {script}")]).unwrap();
     let shown = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
@@ -38,11 +38,11 @@ fn run_as(fleet: &Quickstart, user: &str, code: i32, script: &str) -> String {
 }
 
 #[track_caller]
-fn luciactl(fleet: &Quickstart, user: &str, code: i32, words: &str) -> String {
+pub(super) fn luciactl(fleet: &Quickstart, user: &str, code: i32, words: &str) -> String {
     run_as(fleet, user, code, &luciactl_line(words))
 }
 
-fn add_owner(fleet: &Quickstart, name: &str) {
+pub(super) fn add_owner(fleet: &Quickstart, name: &str) {
     sh(&fleet.laptop, &format!("useradd -m {name}"));
     let login = format!("--json login {URL} --name {name} --root-sha256 {} --no-wait 2>/dev/null", fleet.root_sha256);
     let applied: Value = serde_json::from_str(&luciactl(fleet, name, 0, &login)).unwrap();
@@ -56,7 +56,8 @@ fn set_rule(fleet: &Quickstart, rule: &str) {
     sh(&fleet.servers["web-1"], &format!("lucia-node-agent policy {rule} stack"));
 }
 
-fn assert_controller_has_no_marker(fleet: &Quickstart) {
+/// `readable` is a pattern that the controller's answers do have, which shows that they were read.
+pub(super) fn assert_controller_has_no_marker(fleet: &Quickstart, readable: &str) {
     // The controller keeps bytes in base64, where a text can have any of three offsets.
     let forms = format!("echo {MARKER}; for pad in '' a aa; do printf %s ${{pad}}{MARKER} | base64 | cut -c5-32; done");
     let answers = "for call in 'stack show scans-app' 'orders list' audit 'why web-1' 'nodes show web-1'; do luciactl --json $call || true; done
@@ -65,10 +66,7 @@ fn assert_controller_has_no_marker(fleet: &Quickstart) {
         &fleet.site,
         &format!("set -e; ({forms}) >/root/forms; (journalctl -a -u 'lucia-*'; {answers}) >/root/seen 2>&1"),
     );
-    sh(
-        &fleet.site,
-        "grep -q imageState /root/seen || grep -q app:1 /root/seen; grep -rq lucia-envelope /var/lib/lucia/controller",
-    );
+    sh(&fleet.site, &format!("grep -qE '{readable}' /root/seen && grep -rq lucia-envelope /var/lib/lucia/controller"));
     assert_exit(1, &fleet.site, "grep -rlF -f /root/forms /var/lib/lucia/controller /root/seen");
 }
 
@@ -101,7 +99,7 @@ pub(super) fn owners_read_a_stack_and_the_controller_does_not(fleet: &Quickstart
     assert!(
         luciactl(fleet, "bob", 1, &format!("orders result {failed} --wait")).contains(&format!("restrat-{MARKER}"))
     );
-    assert_controller_has_no_marker(fleet);
+    assert_controller_has_no_marker(fleet, "imageState|app:1");
     assert!(luciactl(fleet, "bob", 0, "stack export scans-app typo").contains("another revision is in place on web-1"));
     let shown = luciactl(fleet, "bob", 0, "stack deploy scans-app --dry-run");
     assert!(shown.split_once("On web-1:").is_some_and(|(_, in_place)| in_place.contains("  none")), "{shown}");

@@ -94,7 +94,10 @@ fn deploy(fleet: &Quickstart, code: i32) -> String {
 #[track_caller]
 fn wait_for_stack(fleet: &Quickstart, wanted: impl Fn(&StackStatus) -> bool) -> StackStatus {
     let show = || sh(&fleet.site, "luciactl --json stack show shop || true");
-    let read = || serde_json::from_str::<Vec<NodeStacks>>(&show()).ok()?.first()?.stacks.first().cloned();
+    let read = || {
+        let list: BTreeMap<String, Vec<NodeStacks>> = serde_json::from_str(&show()).ok()?;
+        list["nodes"].first()?.stacks.first().cloned()
+    };
     let found = wait_every(Duration::from_millis(250), Duration::from_secs(90), || read().filter(&wanted));
     assert!(found.is_some(), "{}", show());
     found.unwrap()
@@ -294,7 +297,7 @@ fn check_removal(fleet: &Quickstart, server: &Node) {
     sh(server, &format!("set -e; ls {DIRECTORY}/share/row {DIRECTORY}/data/rows; umount {DIRECTORY}/share"));
     change_stack(fleet, 0, "remove shop --node web-1 --delete-data");
     assert_eq!(sh(server, &format!("test ! -e {DIRECTORY} && docker volume ls -q")), "");
-    eventually(&fleet.site, r#"test "$(luciactl --json stack list)" = '[]'"#);
+    eventually(&fleet.site, r#"test "$(luciactl --json stack list)" = '{"nodes":[]}'"#);
 }
 
 #[test]
