@@ -43,7 +43,7 @@ impl VariableName {
 pub struct ScriptVariable {
     /// Its name.
     pub name: VariableName,
-    /// Any text without NUL.
+    /// Any text without a control character but tab and line feed.
     pub value: String,
 }
 
@@ -62,7 +62,7 @@ pub struct ScriptSecrets {
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ScriptInputs {
-    /// The script's arguments: any text without NUL.
+    /// The script's arguments, each like the value of a variable.
     #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
     pub arguments: List<String, SCRIPT_ARGUMENTS_MAX>,
     /// Variables that are added to its environment.

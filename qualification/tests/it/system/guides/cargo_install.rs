@@ -79,7 +79,7 @@ fn programs_alone_give_a_site_and_nodes_that_run_scripts() {
         let site = &boot(lab, "site", 1, Suite::Trixie, &PROGRAMS);
         let server = &boot(lab, "web-1", 3, Suite::Bookworm, &[AGENT]);
         let run_script = || {
-            let screen = Shell(site, "alice").run("luciactl exec --all --yes -c 'echo $((6 * 7))-done'");
+            let screen = Shell(site, "alice").run("luciactl --json exec --all --yes -c 'echo $((6 * 7))-done'");
             assert_eq!(screen.matches("42-done").count(), 2, "{screen}");
         };
         refuses_what_is_not_safe(site);

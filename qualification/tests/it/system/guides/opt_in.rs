@@ -81,7 +81,7 @@ fn installed_version(machine: &Node, package: &str) -> String {
 
 /// Each server has run a script since the call, so its state is not one that the site remembers.
 fn assert_managed(fleet: &Quickstart, agent_version: &str) {
-    let shown = owner(fleet).run("luciactl exec --all --yes -c 'echo runs $(lucia-node-agent --version)'");
+    let shown = owner(fleet).run("luciactl --json exec --all --yes -c 'echo runs $(lucia-node-agent --version)'");
     assert_eq!(shown.matches(&format!("runs lucia-node-agent {agent_version}")).count(), 2, "{shown}");
     assert_eq!(sh(&fleet.site, "luciactl nodes").matches("Online").count(), 2);
 }
