@@ -116,6 +116,7 @@ pub fn supported_features() -> Features {
         LOG_SEARCH,
         WHOLE_OUTPUT,
         crate::owners::rules::RULES,
+        crate::orders::SCRIPT_INPUTS,
         crate::node::updates::PACKAGE_LIST,
         crate::node::updates::PATCH_RUNS,
         crate::node::packages::INSTALLED_PACKAGES,
