@@ -1,7 +1,7 @@
 //! The Lucia Nodes agent. It runs on every node, generates the node's key and authenticates with it.
 //!
 //! Reading order, where each module uses only those to its left: host < apt, systemd, docker < runtime, release <
-//! directory, keys, stacks < client <
+//! directory, keys, stacks, copies < client <
 //! identity < owners < queries < inventory < usage, startup, install < managed < join < cli
 //!
 //! | module | holds |
@@ -15,6 +15,7 @@
 //! | [`directory`] | configuring, verifying and rolling back sssd and sshd |
 //! | [`keys`] | installing and revoking the SSH keys that owners ordered |
 //! | [`stacks`] | deploying a Compose project, and rolling it back |
+//! | [`copies`] | reading and replacing files by paths that other users may have prepared |
 //! | [`client`] | where the controller is, the one connection to it, what a refusal means, how long to wait |
 //! | [`identity`] | key, CSR, answer and certificate; when to enroll and renew |
 //! | [`owners`] | who may give this node orders: the roster and the policy |
@@ -37,6 +38,7 @@
 pub mod apt;
 pub mod cli;
 pub mod client;
+pub mod copies;
 pub mod directory;
 pub mod docker;
 pub mod ending;

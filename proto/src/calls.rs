@@ -10,7 +10,8 @@ use std::time::Duration;
 use crate::base::challenge;
 use crate::base::code::Code;
 use crate::base::limits::{
-    ANSWER_MAX, BODY_MAX, DISCOVER_BODY_MAX, DOWNLOAD_TIME_MAX, REQUESTS_LONG_POLL_MAX, RESULTS_CALL_MAX,
+    ANSWER_MAX, BODY_MAX, COPY_PIECE_MAX, DISCOVER_BODY_MAX, DOWNLOAD_TIME_MAX, REQUESTS_LONG_POLL_MAX,
+    RESULTS_CALL_MAX,
 };
 use crate::node::{answer, first_contact, heartbeat, provisioning, registration, removal, report, requests};
 
@@ -266,6 +267,8 @@ calls! {
     Results: "POST" "/api/nodes/{id}/results", Node, RESULTS_CALL_MAX, report::BodyCall => first_contact::Accepted;
     /// Returns the bytes of a file that a signed order names; its report is a [`report::DownloadRequest`].
     Download: "GET" "/api/nodes/{id}/agent", Node, 0, () => Vec<u8> as Delivery::Stream(DOWNLOAD_TIME_MAX);
+    /// Takes the next piece of a copy from a node, as plain bytes; its header has a [`report::UploadRequest`]. Safe to repeat.
+    Upload: "POST" "/api/nodes/{id}/upload", Node, COPY_PIECE_MAX, Vec<u8> => report::UploadReply;
     /// Announces a machine's CA, as Janus specifies; 201.
     Register: "POST" "/register", Registering, registration::ANNOUNCEMENT_MAX, registration::Announcement => registration::Registered;
     /// Returns the fleet's trust to a caller with the announcement's poll secret; 202 until it is approved.

@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use lucia_agent::client::{CallError, hint};
 use lucia_proto::base::code::{AgentAction, Code};
 use lucia_proto::base::limits;
-use lucia_proto::base::text::format_duration;
+use lucia_proto::base::text::{format_bytes, format_duration};
 use lucia_proto::calls::{Caller, Endpoint};
 use lucia_proto::orders::OrderCode;
 use serde_json::Value;
@@ -231,6 +231,11 @@ fn admin_limit_table() -> String {
         ("Scripts that run at once on a node", limits::SCRIPTS_AT_ONCE.to_string()),
         ("Output in a result, from its start and again from its end", format_size(limits::OUTPUT_PART_MAX)),
         ("Output of one script that its node stores", format_size(limits::WHOLE_OUTPUT_MAX)),
+        ("Size of the files in one copy", format_bytes(limits::COPY_BYTES_MAX)),
+        ("Files and directories in one copy", limits::COPY_ENTRIES_MAX.to_string()),
+        ("Time for a node to receive or send a copy", format_duration(limits::COPY_TIME_MAX)),
+        ("Copies on the controller", format_bytes(limits::COPIES_STORED_MAX)),
+        ("Those of one person or node", format_bytes(limits::COPIES_PER_SENDER_MAX)),
         ("Schedules in a fleet", limits::SCHEDULES_MAX.to_string()),
         ("Time until a schedule's end", format_duration(limits::SCHEDULE_LIFETIME_MAX)),
         ("A schedule's `--window`", format_duration(*limits::SCHEDULE_WINDOW.end())),

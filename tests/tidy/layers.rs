@@ -77,6 +77,7 @@ const ORDER: &[(&str, &[&str])] = &[
             "directory",
             "keys",
             "stacks",
+            "copies",
             "client",
             "identity",
             "owners",

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use http_body_util::BodyExt as _;
+use hyper::body::{Bytes, Incoming};
 use lucia_daemon::backoff::Backoff;
 use lucia_daemon::clock::shortened_for_tests;
 use lucia_proto::base::code::AgentAction;
@@ -73,13 +74,24 @@ impl Client<TlsTransport> {
         certificate: &str,
         content: &mut Vec<u8>,
     ) -> Result<(), CallError> {
-        let (node_id, offset) = (self.node_id.clone(), content.len() as u64);
+        let body = self.open_download(order, file, content.len() as u64, certificate).await?;
+        read_up_to(body, file.size, content).await.map_err(CallError::Unreachable)
+    }
+
+    pub(super) async fn open_download(
+        &mut self,
+        order: OrderId,
+        file: OrderFile,
+        offset: u64,
+        certificate: &str,
+    ) -> Result<Incoming, CallError> {
+        let node_id = self.node_id.clone();
         let report = DownloadRequest { node_id, purpose: Purpose::Download, order, sha256: file.sha256, offset };
         let unused = self.take_or_fetch_challenge(Endpoint::Download).await?;
         let proof = Proof::sign(&report, &unused.challenge, &self.key).map_err(CallError::Unsigned)?;
         let request = self.build_request(Endpoint::Download, proof, Some(certificate), None)?;
         match self.transport.open_stream(&request).await.map_err(CallError::Unreachable)? {
-            Ok(body) => read_up_to(body, file.size, content).await.map_err(CallError::Unreachable),
+            Ok(body) => Ok(body),
             Err(response) => {
                 let not_ours = CallError::NotController { status: response.status, retry_after: None };
                 self.parse_response(Endpoint::Download, response).and(Err(not_ours))
@@ -89,21 +101,26 @@ impl Client<TlsTransport> {
 }
 
 /// Appends to `content` until it has `size` bytes, and leaves any more unread.
-pub(super) async fn read_up_to(
-    mut body: hyper::body::Incoming,
-    size: u64,
-    content: &mut Vec<u8>,
-) -> Result<(), TransportError> {
+pub(super) async fn read_up_to(mut body: Incoming, size: u64, content: &mut Vec<u8>) -> Result<(), TransportError> {
     let size = usize::try_from(size).unwrap_or(usize::MAX);
     while content.len() < size {
-        let frame = timeout(SILENCE_MAX, body.frame()).await.map_err(|_| TransportError::Timeout(SILENCE_MAX))?;
-        let cut = || TransportError::ConnectionLost(std::io::Error::from(std::io::ErrorKind::UnexpectedEof).into());
-        let frame = frame.ok_or_else(cut)?.map_err(|error| TransportError::ConnectionLost(error.into()))?;
-        if let Some(data) = frame.data_ref() {
-            content.extend_from_slice(data.get(..size - content.len()).unwrap_or(data));
-        }
+        let data = next_part(&mut body).await?;
+        content.extend_from_slice(data.get(..size - content.len()).unwrap_or(&data));
     }
     Ok(())
+}
+
+/// Returns more of a body that must not end yet.
+pub(super) async fn next_part(body: &mut Incoming) -> Result<Bytes, TransportError> {
+    let frame = timeout(SILENCE_MAX, body.frame()).await.map_err(|_| TransportError::Timeout(SILENCE_MAX))?;
+    let cut = || TransportError::ConnectionLost(std::io::Error::from(std::io::ErrorKind::UnexpectedEof).into());
+    let frame = frame.ok_or_else(cut)?.map_err(|error| TransportError::ConnectionLost(error.into()))?;
+    Ok(frame.into_data().unwrap_or_default())
+}
+
+/// Returns whether trying again cannot help.
+pub(super) fn is_final(error: &CallError) -> bool {
+    error.code().is_some_and(|code| !matches!(code.agent_action(), AgentAction::BackOff | AgentAction::SignAgain))
 }
 
 async fn download_with_retries(
@@ -114,8 +131,7 @@ async fn download_with_retries(
     let (mut content, mut last_error) = (Vec::new(), "the connection is too slow".to_owned());
     let attempts = async {
         while let Err(error) = attempt(&mut content).await {
-            let may_pass = |action| matches!(action, AgentAction::BackOff | AgentAction::SignAgain);
-            if error.code().is_some_and(|code| !may_pass(code.agent_action())) {
+            if is_final(&error) {
                 return Err(DownloadError::Refused(error));
             }
             last_error = error_chain(&error);

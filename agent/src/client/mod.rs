@@ -6,6 +6,7 @@
 
 pub mod clock;
 pub mod config;
+mod copies;
 pub mod download;
 pub mod hint;
 pub mod proxy;
@@ -250,7 +251,7 @@ impl<T: Transport> Client<T> {
             (Caller::Node, Some(pem)) => Some(pem.to_owned()),
             _ => None,
         };
-        if endpoint.method() == "GET" {
+        if endpoint.method() == "GET" || endpoint == Endpoint::Upload {
             let proof = HeaderProof { certificate_pem, proof }.to_header();
             return Ok(Request {
                 method: endpoint.method(),

@@ -314,7 +314,10 @@ impl TlsTransport {
             message = message.header(PROOF_HEADER, proof);
         }
         if request.body.is_some() {
-            message = message.header(CONTENT_TYPE, "application/json");
+            message = message.header(
+                CONTENT_TYPE,
+                if request.proof.is_some() { "application/octet-stream" } else { "application/json" },
+            );
         }
         let body = request.body.clone().unwrap_or_default();
         message.body(body).map_err(|error| TransportError::ConnectionLost(error.into()))

@@ -19,7 +19,7 @@ pub struct Request {
     pub path: String,
     /// Value of `X-Lucia-Node-Proof`.
     pub proof: Option<String>,
-    /// JSON body of a POST.
+    /// The body of a POST: JSON, or plain bytes if the proof is in the header.
     pub body: Option<Vec<u8>>,
     /// How long the controller may hold the request before responding.
     pub long_poll: Duration,

@@ -65,6 +65,8 @@ paths! {
     jobs: JOBS;
     /// The directories of stacks. They outlast the node's identity and the package.
     stacks: "var/lib/lucia/stacks";
+    /// What each copied file has replaced, under its own path.
+    former_files: "var/lib/lucia/former-files";
     /// State that may be lost at a reboot: the current status.
     runtime: "run/lucia/agent";
     /// The machine's own hostname.

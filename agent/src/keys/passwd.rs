@@ -92,6 +92,13 @@ pub fn has_local_group(root: &Root, name: &str) -> bool {
         .is_some_and(|text| text.lines().any(|line| line.split(':').next() == Some(name)))
 }
 
+/// Returns the id of the local group with this name.
+#[must_use]
+pub fn find_local_group(root: &Root, name: &str) -> Option<u32> {
+    let text = read_untruncated_file(root, "etc/group")?;
+    text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?.split(':').nth(1)?.parse().ok()
+}
+
 fn read_untruncated_file(root: &Root, path: &str) -> Option<String> {
     let bytes = host::read_bytes(&root.join(path), FILE_SIZE_MAX + 1).ok()?;
     let fits = u64::try_from(bytes.len()).ok()? <= FILE_SIZE_MAX;

@@ -9,6 +9,7 @@
 
 mod cancel;
 mod clone_decision;
+mod copy;
 mod exec;
 mod exec_stop;
 pub mod execute;
@@ -83,7 +84,7 @@ macro_rules! executors {
 
 executors! {
     SshKey CloneDecision RemoveIdentity Rename ExecStop Cancel Schedule;
-    jobs Exec Restart RestartService InstallUpdates UpdateAgent InstallRuntime Stack DeleteStackData;
+    jobs Exec Restart RestartService InstallUpdates UpdateAgent InstallRuntime Stack DeleteStackData CopyTo CopyFrom;
     elsewhere Admit ReleaseLapse JoinToken Label Dismiss
 }
 

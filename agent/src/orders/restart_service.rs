@@ -118,7 +118,7 @@ async fn append_last_lines(process: &mut JobProcess, unit: &str) {
 }
 
 /// A restart also starts a stopped unit, and `systemd-poweroff.service` or `debug-shell.service` would bypass the policy.
-fn refusal_reason(service: &ServiceState) -> Option<&'static str> {
+pub(super) fn refusal_reason(service: &ServiceState) -> Option<&'static str> {
     if service.load != "loaded" {
         Some("does not exist on this node, or is masked")
     } else if !service.id.parse::<ServiceName>().is_ok_and(|id| !id.is_agent_unit()) {

@@ -28,6 +28,8 @@ pub enum Sandbox {
     PackageManager,
     /// Run Docker's client and write a stack's files, which for an adopted project can be anywhere.
     Stack,
+    /// Read and write any file.
+    Files,
     /// Start an owner's scripts in scopes of their own, which would inherit any confinement.
     ScriptParent,
     /// Run an owner's script as its account's shell would. The limits bound accidents; nothing could confine root.
@@ -60,7 +62,7 @@ impl Sandbox {
             Self::PackageManager => {
                 vec![("UMask", 0o022_u32.into()), ("CPUWeight", 20_u64.into()), ("IOWeight", 20_u64.into())]
             }
-            Self::Stack => vec![("UMask", 0o077_u32.into())],
+            Self::Stack | Self::Files => vec![("UMask", 0o077_u32.into())],
             Self::ScriptParent => vec![("UMask", 0o022_u32.into())],
             Self::Script { memory_mib } => vec![
                 ("Slice", "lucia-exec.slice".into()),
@@ -126,7 +128,7 @@ impl Job {
         match self.limits.sandbox {
             Sandbox::ReadOnly | Sandbox::RuntimeCheck => properties.push(("ReadWritePaths", vec![JOBS].into())),
             Sandbox::AgentUpdate => properties.push(("ReadWritePaths", vec![JOBS, RELEASES_HOME].into())),
-            Sandbox::PackageManager | Sandbox::Stack | Sandbox::ScriptParent => {}
+            Sandbox::PackageManager | Sandbox::Stack | Sandbox::Files | Sandbox::ScriptParent => {}
             Sandbox::Script { .. } => properties.extend([
                 ("RuntimeDirectory", vec![self.unit_name()].into()),
                 ("RuntimeDirectoryMode", 0o711_u32.into()),

@@ -50,6 +50,7 @@ problems! {
         Root(why: String) = "", CONFIG, ["cannot set up TLS with this context's root certificate and address ({why})"],
             ["run luciactl login again"];
         Key(text: String, hint: String, code: &'static str, exit: u8) = *code, *exit, ["{text}"], ["{hint}"];
+        Source(why: String) = "copy_failed", FAILED, ["cannot read the files for the upload: {}", escape(why)];
         SessionEnded = "", FAILED, ["the read-only session has ended"], ["run luciactl account session start"];
         Silent = "", UNAVAILABLE, ["the controller did not respond in time"], ["check its log: journalctl -u lucia-controller"];
         Strange(why: String) = "answer_invalid", FAILED, ["invalid response from the controller ({})", escape(why)],
@@ -132,6 +133,7 @@ impl CallError {
             | Self::Clock(_)
             | Self::Root(_)
             | Self::SessionEnded
+            | Self::Source(_)
             | Self::Key(..) => SigningOutcome::Unsent(args),
             // A refused connection sent nothing. One that failed later may have delivered the signature.
             Self::Unreachable(_, err) if err.kind() == io::ErrorKind::ConnectionRefused => SigningOutcome::Unsent(args),

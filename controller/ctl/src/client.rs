@@ -1,6 +1,7 @@
 //! Calls to the controller: over its Unix socket as the operator, or over TLS as an owner who signs each request.
 
 mod auth;
+mod copies;
 mod following;
 mod link;
 pub(crate) mod lists;
@@ -242,7 +243,7 @@ impl OwnerIdentity {
             owner: owner.clone(),
             method: call.method,
             target: call.target.clone(),
-            body_sha256: Digest::of(call.body.as_bytes()),
+            body_sha256: Digest::of(&call.body),
         };
         let challenge = with_timeout(self.next_challenge()).await?;
         Ok(OwnerProof::try_sign(json::to_string(&request).map_err(malformed_response)?, &challenge, key)?.to_header())
@@ -493,7 +494,7 @@ impl Client {
             row: PeopleCall::JobResult,
             method: Method::Get,
             target,
-            body: String::new(),
+            body: Vec::new(),
         })
         .await?
         .parse_json()
@@ -580,7 +581,7 @@ struct Call {
     method: Method,
     target: Target,
     /// Empty if the call has no body.
-    body: String,
+    body: Vec<u8>,
 }
 
 impl Call {
@@ -590,7 +591,7 @@ impl Call {
             row: call,
             method,
             target: (call.path_for(&path_id) + query).parse().map_err(malformed_response)?,
-            body: String::new(),
+            body: Vec::new(),
         })
     }
 
@@ -604,7 +605,7 @@ impl Call {
     }
 
     fn with_body(self, form: &impl Serialize) -> Result<Self, CallError> {
-        Ok(Self { body: json::to_string(form).map_err(malformed_response)?, ..self })
+        Ok(Self { body: json::to_string(form).map_err(malformed_response)?.into_bytes(), ..self })
     }
 
     fn to_request(&self, host: &str, proof: Option<String>) -> Result<Request<Vec<u8>>, CallError> {
@@ -612,12 +613,14 @@ impl Call {
         request = request.header(header::HOST, host).header(header::ACCEPT, "application/json");
         request = request.header(header::USER_AGENT, concat!("luciactl/", env!("CARGO_PKG_VERSION")));
         if !self.body.is_empty() {
-            request = request.header(header::CONTENT_TYPE, "application/json");
+            let is_bytes = self.row == PeopleCall::UploadCopy;
+            request = request
+                .header(header::CONTENT_TYPE, if is_bytes { "application/octet-stream" } else { "application/json" });
         }
         if let Some(proof) = proof {
             request = request.header(OWNER_PROOF_HEADER, proof);
         }
-        request.body(self.body.clone().into_bytes()).map_err(malformed_response)
+        request.body(self.body.clone()).map_err(malformed_response)
     }
 }
 

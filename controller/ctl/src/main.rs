@@ -12,6 +12,7 @@ mod call_error;
 mod client;
 mod commands;
 mod context;
+mod copies;
 mod encryption;
 mod files;
 mod input;

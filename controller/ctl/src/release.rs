@@ -4,9 +4,10 @@
 use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex};
 
+use lucia_daemon::copy_stream::CopyPacker;
 use lucia_people::api::agents::short_release_id;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::RELEASE_ARCHIVE_MAX;
@@ -59,6 +60,8 @@ pub(crate) struct LocalFile {
     pub(crate) listed: OrderFile,
     /// What was hashed is what is uploaded, even if the file changes meanwhile.
     pub(crate) bytes: Vec<u8>,
+    /// In place of `bytes`, for a copy.
+    pub(crate) packer: Option<Mutex<CopyPacker>>,
     /// Set after the upload, so that later waves skip the check.
     pub(crate) is_uploaded: AtomicBool,
 }
@@ -66,7 +69,13 @@ pub(crate) struct LocalFile {
 impl LocalFile {
     pub(crate) fn new(name: String, bytes: Vec<u8>) -> Self {
         let listed = OrderFile { sha256: Digest::of(&bytes), size: bytes.len() as u64 };
-        Self { name, listed, bytes, is_uploaded: false.into() }
+        Self { name, listed, bytes, packer: None, is_uploaded: false.into() }
+    }
+
+    /// The stream of a copy. Without a packer, it was read from the controller.
+    pub(crate) fn of_copy(listed: OrderFile, packer: Option<CopyPacker>) -> Self {
+        let (name, is_uploaded) = ("the copy".to_owned(), packer.is_none().into());
+        Self { name, listed, bytes: Vec::new(), packer: packer.map(Mutex::new), is_uploaded }
     }
 }
 
@@ -129,8 +138,10 @@ impl<'a> HashedDraft<'a> {
         revision: Option<Arc<LocalFile>>,
     ) -> Result<Self, ReleaseError> {
         let (code, named) = (draft.verification_code(), draft.body().files());
-        let revision = revision
-            .filter(|file| matches!(draft.head().kind, OrderKind::Stack | OrderKind::Exec) && named == [file.listed]);
+        let revision = revision.filter(|file| {
+            matches!(draft.head().kind, OrderKind::Stack | OrderKind::Exec | OrderKind::CopyTo)
+                && named == [file.listed]
+        });
         if named.is_empty() || revision.is_some() {
             return Ok(Self { draft, archives: Vec::new(), revision });
         }

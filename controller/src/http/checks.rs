@@ -91,6 +91,7 @@ fn check_content_headers(route: Route, length: Option<u64>, headers: &HeaderMap)
     let mut types = headers.get_all(header::CONTENT_TYPE).iter();
     match (types.next(), types.next()) {
         (Some(one), None) if is_json_content_type(one.as_bytes()) => Ok(()),
+        (Some(one), None) if route.takes_bytes() && one == "application/octet-stream" => Ok(()),
         _ => Err(unsupported("Content-Type")),
     }
 }

@@ -77,6 +77,11 @@ impl Route {
         }
     }
 
+    /// Whether its body is plain bytes instead of JSON.
+    pub(super) const fn takes_bytes(self) -> bool {
+        matches!(self, Self::Node(Endpoint::Upload) | Self::People(PeopleCall::UploadCopy))
+    }
+
     pub(super) const fn accepted_query_params(self) -> &'static [QueryParam] {
         match self {
             Self::Node(call) => call.row().query,

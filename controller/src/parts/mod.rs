@@ -203,7 +203,9 @@ impl Parts {
             labels: Arc::clone(&labels),
             long_polls: Arc::clone(&long_polls),
         };
-        let orders = Arc::new(Orders::open(&foundation, below, Arc::clone(&owner_queue), Arc::clone(&results))?);
+        let copies = Layout::copies_path(config);
+        let orders =
+            Arc::new(Orders::open(&foundation, below, Arc::clone(&owner_queue), Arc::clone(&results), copies)?);
         let removals = Removals::open(
             &foundation,
             Arc::clone(&fleet),

@@ -2,6 +2,8 @@
 //! row in `files` only once they are verified.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::os::unix::fs::FileExt as _;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -77,11 +79,37 @@ fn delete_chunks(sha256: &impl std::fmt::Display) -> Write {
 /// A stored file. Reading fails if it is evicted meanwhile, which happens only once no order needs it.
 #[derive(Clone)]
 pub(crate) struct StoredFile {
-    database: Arc<Database>,
+    source: FileSource,
     file: OrderFile,
 }
 
+#[derive(Clone)]
+enum FileSource {
+    Rows(Arc<Database>),
+    Disk(Arc<File>),
+}
+
 impl StoredFile {
+    /// Wraps a file that is stored outside the database.
+    pub(crate) fn on_disk(content: File, file: OrderFile) -> Self {
+        Self { source: FileSource::Disk(Arc::new(content)), file }
+    }
+
+    /// Returns the chunk that has the byte at `offset`.
+    fn load_chunk(&self, offset: u64) -> Result<Option<Vec<u8>>, Failure> {
+        match &self.source {
+            FileSource::Rows(database) => {
+                Ok(database.reader().get(Table::FileChunks, &chunk_id(self.file.sha256, offset), FILE_CHUNK)?)
+            }
+            FileSource::Disk(content) => {
+                let mut chunk = vec![0; FILE_CHUNK];
+                let length = content.read_at(&mut chunk, offset - offset % FILE_CHUNK as u64)?;
+                chunk.truncate(length);
+                Ok(Some(chunk))
+            }
+        }
+    }
+
     pub(crate) const fn size(&self) -> u64 {
         self.file.size
     }
@@ -89,8 +117,7 @@ impl StoredFile {
     /// Whether it has its full size. The node checks its hash.
     pub(crate) fn has_last_chunk(&self) -> Result<bool, Failure> {
         let last_byte = self.file.size.saturating_sub(1);
-        let chunk =
-            self.database.reader().get(Table::FileChunks, &chunk_id(self.file.sha256, last_byte), FILE_CHUNK)?;
+        let chunk = self.load_chunk(last_byte)?;
         Ok(chunk.is_some_and(|chunk| chunk.len() as u64 == last_byte % FILE_CHUNK as u64 + 1))
     }
 
@@ -99,7 +126,7 @@ impl StoredFile {
         let skipped = usize::try_from(offset % FILE_CHUNK as u64).unwrap_or(0);
         let left = self.file.size.saturating_sub(offset - skipped as u64);
         let length = usize::try_from(left).map_or(FILE_CHUNK, |left| left.min(FILE_CHUNK));
-        let chunk = self.database.reader().get(Table::FileChunks, &chunk_id(self.file.sha256, offset), FILE_CHUNK)?;
+        let chunk = self.load_chunk(offset)?;
         match chunk {
             Some(mut chunk) if chunk.len() == length && skipped < length => Ok(chunk.split_off(skipped)),
             _ => Err(Failure::new(format!("the stored file {} is incomplete; upload it again", self.file.sha256))),
@@ -120,8 +147,7 @@ impl StoredFile {
     fn is_intact(&self) -> Result<bool, Failure> {
         let mut hash = Context::new(&SHA256);
         for offset in (0..self.file.size).step_by(FILE_CHUNK) {
-            let chunk =
-                self.database.reader().get(Table::FileChunks, &chunk_id(self.file.sha256, offset), FILE_CHUNK)?;
+            let chunk = self.load_chunk(offset)?;
             hash.update(&chunk.unwrap_or_default());
         }
         Ok(hash.finish().as_ref() == self.file.sha256.as_bytes())
@@ -192,7 +218,7 @@ impl FileStore {
     }
 
     pub(crate) fn open_file(&self, file: OrderFile) -> Option<StoredFile> {
-        self.contains(file).then(|| StoredFile { database: Arc::clone(&self.store.database), file })
+        self.contains(file).then(|| StoredFile { source: FileSource::Rows(Arc::clone(&self.store.database)), file })
     }
 
     /// Returns how much of a file is here. A stored file counts as fresh again; one that was damaged in the database

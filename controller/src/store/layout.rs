@@ -3,6 +3,7 @@
 //! ```text
 //! state-dir/                       2750, root's, group lucia-enrollment: the worker passes through
 //!   store/                         0700: the SQLite database; with PostgreSQL, what this controller last saw
+//!     copies/                      0700: encrypted files on their way to or from nodes
 //!   tls/                           0700
 //!   onboarding/                    2750: state.json and the lease
 //!   nodes/                         2750, root's
@@ -92,6 +93,11 @@ impl Layout {
             create_own(&nodes.join("owner-requests"))?,
         ];
         Ok((own, responses))
+    }
+
+    /// Returns the directory for copies, which the first one creates.
+    pub(crate) fn copies_path(config: &Config) -> PathBuf {
+        config.state_dir.join("store/copies")
     }
 
     /// Opens or creates the directory `store`.

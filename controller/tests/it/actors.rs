@@ -24,6 +24,7 @@ fn call_as(site: &Site, endpoint: Endpoint, who: &Machine) -> String {
         Endpoint::Requests => site.send(&crate::jobs::requests(site, who, &[])),
         Endpoint::Results => crate::jobs::results(site, who, &[], &[]),
         Endpoint::Download => site.send(&crate::files::download(site, who, OrderId::from_head_json(""), b"", 0)),
+        Endpoint::Upload => site.send(&crate::files::upload(site, who)),
         _ => return call_without_proof(site, endpoint, who),
     };
     answer.code()

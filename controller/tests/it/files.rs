@@ -9,7 +9,7 @@ use lucia_people::api::uploads::{CHUNK_MAX, UploadChunk, UploadView};
 use lucia_proto::base::bytes::Base64;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::calls::Endpoint;
-use lucia_proto::node::report::{DownloadRequest, HeaderProof, PROOF_HEADER, Purpose};
+use lucia_proto::node::report::{DownloadRequest, HeaderProof, PROOF_HEADER, Purpose, UploadRequest};
 use lucia_proto::orders::{Body, Draft, OrderId, OrderKind, ReleaseArchive, UpdateAgent};
 use lucia_proto::test_support::OrderWorld;
 use serde_json::json;
@@ -24,6 +24,14 @@ pub(crate) fn download(site: &Site, node: &Machine, order: OrderId, content: &[u
     let proof = node.sign(site, &DownloadRequest { node_id, purpose: Purpose::Download, order, sha256, offset });
     let header = HeaderProof { certificate_pem: Some(node.certificate.clone()), proof }.to_header();
     request("GET", &Endpoint::Download.path_for(node.id()), &[(PROOF_HEADER, &header)], "")
+}
+
+/// A piece for an order that does not exist.
+pub(crate) fn upload(site: &Site, node: &Machine) -> Vec<u8> {
+    let (node_id, order) = (node.id().clone(), OrderId::from_head_json(""));
+    let proof = node.sign(site, &UploadRequest { node_id, purpose: Purpose::Upload, order, size: 3, offset: 0 });
+    let header = HeaderProof { certificate_pem: Some(node.certificate.clone()), proof }.to_header();
+    request("POST", &Endpoint::Upload.path_for(node.id()), &[(PROOF_HEADER, &header)], "log")
 }
 
 /// Uploads `content` as alice, and signs an order that names it.

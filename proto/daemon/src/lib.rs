@@ -6,6 +6,7 @@
 
 pub mod backoff;
 pub mod clock;
+pub mod copy_stream;
 pub mod dial;
 pub mod exit;
 pub mod failure;

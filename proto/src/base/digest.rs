@@ -16,6 +16,23 @@ pub struct Digest([u8; 32]);
 #[error("a SHA-256 value: 64 lower-case hex digits")]
 pub struct BadDigest;
 
+/// Hashes bytes that come in parts.
+#[derive(Clone, Default)]
+pub struct Hasher(Sha256);
+
+impl Hasher {
+    /// Adds the next part.
+    pub fn update(&mut self, bytes: &[u8]) {
+        self.0.update(bytes);
+    }
+
+    /// Returns the SHA-256 of all parts.
+    #[must_use]
+    pub fn finish(self) -> Digest {
+        Digest(self.0.finalize().into())
+    }
+}
+
 impl Digest {
     /// All zeros: the head of an empty chain.
     pub const ZERO: Self = Self([0; 32]);

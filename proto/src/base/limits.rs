@@ -190,6 +190,20 @@ pub const RELEASE_MAX: u64 = 512 * 1024 * 1024;
 pub const RELEASE_ARCHIVE_MAX: u64 = 64 * 1024 * 1024;
 /// Any file that an order names, which fits the largest stack for the most nodes: protects the controller's disk.
 pub const ORDER_FILE_MAX: u64 = 320 * 1024 * 1024;
+/// Bytes of the files in one copy.
+pub const COPY_BYTES_MAX: u64 = 1 << 30;
+/// The same with their list and the encryption: protects the disks of the controller and of each reader.
+pub const COPY_STREAM_MAX: u64 = COPY_BYTES_MAX + (16 << 20);
+/// Files and directories in one copy: protects the memory of its readers.
+pub const COPY_ENTRIES_MAX: usize = 10_000;
+/// Bytes of a copy in one call: protects the controller's memory.
+pub const COPY_PIECE_MAX: usize = 2 << 20;
+/// How long a node tries to send or receive a copy.
+pub const COPY_TIME_MAX: Duration = Duration::from_secs(2 * 3600);
+/// Bytes of all copies on the controller: protects its disk.
+pub const COPIES_STORED_MAX: u64 = 8 << 30;
+/// The part of that which one person or node may fill.
+pub const COPIES_PER_SENDER_MAX: u64 = 3 * COPY_STREAM_MAX;
 /// Files in one revision of a stack.
 pub const STACK_FILES_MAX: usize = 10_000;
 /// Bytes of those files together: protects the memory of the node that unpacks them.

@@ -74,6 +74,10 @@ order_kinds! {
     Cancel = "cancel";
     /// Nodes repeat a job at signed times, or stop doing so.
     Schedule = "schedule";
+    /// Nodes write files from an owner's computer.
+    CopyTo = "copy-to";
+    /// Nodes send files to an owner's computer.
+    CopyFrom = "copy-from";
 }
 
 checked_text! {

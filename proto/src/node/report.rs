@@ -57,6 +57,8 @@ pub enum Purpose {
     RequestResult,
     /// The node downloads a file that an order names.
     Download,
+    /// The node sends a piece of the files that an order asks for.
+    Upload,
 }
 
 /// A report of one purpose.
@@ -375,6 +377,30 @@ pub struct DownloadRequest {
     pub offset: u64,
 }
 
+/// Says what the body of an `upload` is.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct UploadRequest {
+    /// The sender.
+    pub node_id: NodeId,
+    /// `upload`.
+    pub purpose: Purpose,
+    /// A signed order that asks the sender for files.
+    pub order: crate::orders::OrderId,
+    /// The size of the whole stream.
+    pub size: u64,
+    /// Where the piece starts. It is ignored unless the controller has exactly this much.
+    pub offset: u64,
+}
+
+/// The answer to an `upload`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct UploadReply {
+    /// The offset of the next piece.
+    pub received: u64,
+}
+
 /// The discovery report, which is a machine's first message.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
@@ -442,6 +468,7 @@ report!(Discover, &[Purpose::Discover], DISCOVER_REPORT_MAX);
 report!(JoinReport, &[Purpose::Join], DISCOVER_REPORT_MAX);
 report!(ProvisionReport, &[Purpose::Provision], 3 * provisioning::REQUEST_MAX / 2);
 report!(DownloadRequest, &[Purpose::Download], REPORT_MAX);
+report!(UploadRequest, &[Purpose::Upload], REPORT_MAX);
 report!(BodyProof, &[Purpose::RequestResult], REPORT_MAX);
 
 #[cfg(test)]

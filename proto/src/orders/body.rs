@@ -112,6 +112,15 @@ pub struct OrderFile {
     pub size: u64,
 }
 
+/// Which way a kind sends large files, which the controller stores outside its database and only until they have arrived.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CopyDirection {
+    /// Its [`OrderBody::files`] go to the nodes.
+    ToNodes,
+    /// Each node sends one.
+    FromNodes,
+}
+
 /// The body of a kind of order: strict JSON of one shape, signed by its hash.
 pub trait OrderBody: Serialize + DeserializeOwned {
     /// The kind's title in lists.
@@ -126,8 +135,11 @@ pub trait OrderBody: Serialize + DeserializeOwned {
     const ONLY_REVOKES: bool = false;
     /// How long a job may wait to start, unless its owner chooses otherwise.
     const DEFAULT_LIFETIME: Duration = ORDER_LIFETIME_MAX;
-    /// Whether only its [`OrderBody::files`] say what it runs. Its signer must have hashed those, so a passkey can never sign it.
+    /// Whether only its [`OrderBody::files`] say what it runs, or its keys who gets a node's files. Its signer must have
+    /// checked those, so a passkey can never sign it.
     const HAS_FILES: bool = false;
+    /// Set if it copies files.
+    const COPY_DIRECTION: Option<CopyDirection> = None;
     /// Whether the ids in its head are those of nodes. If not, it is about a key that its signer must have made, so a
     /// passkey can never sign it.
     const NAMES_NODES: bool = true;

@@ -9,6 +9,7 @@
 //! Suggested reading order: `body`, a kind, this table, `head`, `signed`, `passkey`, `check`, `memory`,
 //! `description`.
 
+pub mod copies;
 pub mod exchange;
 pub mod join_tokens;
 pub mod recurrence;
@@ -45,7 +46,7 @@ use crate::pki::key::Fingerprint;
 
 #[cfg(any(test, feature = "test-support"))]
 pub use body::OrderSample;
-pub use body::{Actor, Effect, Flow, MisleadingText, OrderBody, OrderFile, quote_lines};
+pub use body::{Actor, CopyDirection, Effect, Flow, MisleadingText, OrderBody, OrderFile, quote_lines};
 pub use check::CheckContext;
 pub use description::OrderDescription;
 pub use head::{BadSubject, ORDER_TAG, OrderHead, Subject, Terms};
@@ -53,6 +54,7 @@ pub use id::OrderId;
 pub use kinds::admit::Admit;
 pub use kinds::cancel::CancelOrder;
 pub use kinds::clone_decision::{CloneDecision, Decision};
+pub use kinds::copy::{BadFileMode, BadFileOwner, BadNodePath, CopyFrom, CopyTo, FileMode, FileOwner, NodePath};
 pub use kinds::dismiss::DismissNode;
 pub use kinds::exec::{
     BadScript, Exec, Interpreter, OrderScript, Script, parse_script_seconds, quote_script, script_text,
@@ -137,6 +139,12 @@ macro_rules! orders {
             #[must_use]
             pub const fn has_files(self) -> bool {
                 match self { $(Self::$name => <$body>::HAS_FILES,)* }
+            }
+
+            /// See [`OrderBody::COPY_DIRECTION`].
+            #[must_use]
+            pub const fn copy_direction(self) -> Option<CopyDirection> {
+                match self { $(Self::$name => <$body>::COPY_DIRECTION,)* }
             }
 
             /// See [`OrderBody::NAMES_NODES`].
@@ -293,6 +301,8 @@ orders! {
     Dismiss: DismissNode;
     Cancel: CancelOrder;
     Schedule: ScheduleOrder<Body>;
+    CopyTo: CopyTo;
+    CopyFrom: CopyFrom;
 }
 
 impl Body {

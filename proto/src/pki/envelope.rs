@@ -10,6 +10,9 @@
 //!
 //! One ciphertext of AES-GCM can be valid under two keys. `keySha256` makes all recipients read the same contents, so an
 //! owner cannot show a second owner other files than the nodes get.
+//!
+//! A *stream* has the same two lines, and then chunks of 64 KiB, of which the last may be shorter. Each is encrypted on its
+//! own. Its nonce is the byte 1, or 2 for the last chunk, three zeros, and its 64-bit big-endian index.
 
 use std::collections::BTreeSet;
 
@@ -112,24 +115,27 @@ pub fn seal(
     recipients: &[Recipient],
     seed: &Zeroizing<[u8; 32]>,
 ) -> Result<Vec<u8>, EnvelopeError> {
-    if !(1..=RECIPIENTS_MAX).contains(&recipients.len()) {
-        return Err(EnvelopeError::RecipientCount);
-    }
     let info = format!("{TAG}{purpose}");
     // The key depends on all that it protects, so even a reused seed never reuses the nonce.
     let (info_sha256, parts) = (Digest::of(info.as_bytes()), contents.iter().map(AsRef::as_ref));
     let key = derive_key(seed, Digest::of_parts([&info_sha256.as_bytes()[..]].into_iter().chain(parts)).as_bytes());
-    let seal_key = |Recipient(public): &Recipient| {
-        let ephemeral = derive_key(&derive_key(seed, key.as_slice()), public.der());
-        let sealed = SealedSecret::seal_with_info(key.as_slice(), public, info.as_bytes(), &ephemeral).ok()?;
+    let head = seal_key(&key, &info, recipients, seed)?;
+    encrypt(&head, contents, key.as_slice(), info.as_bytes()).ok_or(EnvelopeError::Encrypt)
+}
+
+/// Returns the first two lines of an envelope.
+fn seal_key(key: &[u8; 32], info: &str, recipients: &[Recipient], seed: &[u8; 32]) -> Result<Vec<u8>, EnvelopeError> {
+    if !(1..=RECIPIENTS_MAX).contains(&recipients.len()) {
+        return Err(EnvelopeError::RecipientCount);
+    }
+    let seal_for = |Recipient(public): &Recipient| {
+        let ephemeral = derive_key(&derive_key(seed, key), public.der());
+        let sealed = SealedSecret::seal_with_info(key, public, info.as_bytes(), &ephemeral).ok()?;
         Some(SealedKey { to: public.fingerprint().node_id(), key: sealed })
     };
-    let build = || {
-        let keys = recipients.iter().map(seal_key).collect::<Option<_>>()?;
-        let header = json::to_string(&Header { key_sha256: Digest::of(key.as_slice()), keys }).ok()?;
-        encrypt(format!("{TAG}{header}\n").as_bytes(), contents, key.as_slice(), info.as_bytes())
-    };
-    build().ok_or(EnvelopeError::Encrypt)
+    let keys = recipients.iter().map(seal_for).collect::<Option<_>>().ok_or(EnvelopeError::Encrypt)?;
+    let header = json::to_string(&Header { key_sha256: Digest::of(key), keys }).map_err(|_| EnvelopeError::Encrypt)?;
+    Ok(format!("{TAG}{header}\n").into_bytes())
 }
 
 /// Returns the contents of an envelope that was sealed for this key and purpose.
@@ -137,12 +143,93 @@ pub fn seal(
 /// # Errors
 /// [`EnvelopeError::Format`], [`EnvelopeError::NotARecipient`], [`EnvelopeError::Decrypt`].
 pub fn open(purpose: &str, envelope: &[u8], reader: &PrivateKey) -> Result<Zeroizing<Vec<u8>>, EnvelopeError> {
-    let (header, ciphertext) = split_header(envelope).ok_or(EnvelopeError::Format)?;
-    let (id, info) = (reader.public().fingerprint().node_id(), format!("{TAG}{purpose}"));
+    let ((header, ciphertext), info) =
+        (split_header(envelope).ok_or(EnvelopeError::Format)?, format!("{TAG}{purpose}"));
+    let key = unseal_key(&header, &info, reader)?;
+    decrypt(ciphertext, 1, &key, info.as_bytes()).and_then(|mut parts| parts.pop()).ok_or(EnvelopeError::Decrypt)
+}
+
+fn unseal_key(header: &Header, info: &str, reader: &PrivateKey) -> Result<Zeroizing<Vec<u8>>, EnvelopeError> {
+    let id = reader.public().fingerprint().node_id();
     let sealed = header.keys.iter().find(|sealed| sealed.to == id).ok_or(EnvelopeError::NotARecipient)?;
     let key = sealed.key.unseal_with_info(reader, info.as_bytes()).ok();
-    let key = key.filter(|key| is_everyones_key(key, &header)).ok_or(EnvelopeError::Decrypt)?;
-    decrypt(ciphertext, 1, &key, info.as_bytes()).and_then(|mut parts| parts.pop()).ok_or(EnvelopeError::Decrypt)
+    key.filter(|key| is_everyones_key(key, header)).ok_or(EnvelopeError::Decrypt)
+}
+
+/// The key of a stream, for contents that do not fit in memory.
+pub struct StreamKey {
+    cipher: LessSafeKey,
+    info: String,
+    key_sha256: Digest,
+}
+
+impl StreamKey {
+    /// Plain bytes in each chunk but the last.
+    pub const CHUNK: usize = 64 * 1024;
+    /// Bytes that encryption adds to a chunk.
+    pub const TAG_BYTES: usize = 16;
+    /// Bytes of the two lines before the chunks, at most.
+    pub const HEAD_MAX: usize = OVERHEAD + RECIPIENTS_MAX * BYTES_PER_RECIPIENT;
+
+    /// Returns a new key, and the lines that give it to the recipients. `seed` must be 32 fresh random bytes.
+    ///
+    /// # Errors
+    /// As [`seal`].
+    pub fn create(
+        purpose: &str,
+        recipients: &[Recipient],
+        seed: &Zeroizing<[u8; 32]>,
+    ) -> Result<(Self, Vec<u8>), EnvelopeError> {
+        let info = format!("{TAG}{purpose}");
+        let key = derive_key(seed, info.as_bytes());
+        let head = seal_key(&key, &info, recipients, seed)?;
+        Ok((Self::new(key.as_slice(), info).ok_or(EnvelopeError::Encrypt)?, head))
+    }
+
+    /// Returns the key from a stream's first two lines.
+    ///
+    /// # Errors
+    /// As [`open`].
+    pub fn open(purpose: &str, head: &[u8], reader: &PrivateKey) -> Result<Self, EnvelopeError> {
+        let ((header, _), info) = (split_header(head).ok_or(EnvelopeError::Format)?, format!("{TAG}{purpose}"));
+        Self::new(&unseal_key(&header, &info, reader)?, info).ok_or(EnvelopeError::Decrypt)
+    }
+
+    fn new(key: &[u8], info: String) -> Option<Self> {
+        Some(Self { cipher: cipher(key)?.0, info, key_sha256: Digest::of(key) })
+    }
+
+    /// Returns the purpose and the key's hash, which an author signs to vouch for the stream.
+    #[must_use]
+    pub fn text_to_sign(&self) -> String {
+        format!("{}\n{}", self.info, self.key_sha256)
+    }
+
+    /// Encrypts a chunk in place. Two different chunks with one index must never both leave this machine.
+    ///
+    /// # Errors
+    /// [`EnvelopeError::Encrypt`].
+    pub fn seal_chunk(&self, index: u64, is_last: bool, chunk: &mut Vec<u8>) -> Result<(), EnvelopeError> {
+        let sealed = self.cipher.seal_in_place_append_tag(chunk_nonce(index, is_last), Aad::from(&self.info), chunk);
+        sealed.map_err(|_| EnvelopeError::Encrypt)
+    }
+
+    /// Decrypts a chunk in place.
+    ///
+    /// # Errors
+    /// [`EnvelopeError::Decrypt`] if it was changed or moved, or if the stream was cut after it.
+    pub fn open_chunk(&self, index: u64, is_last: bool, chunk: &mut Vec<u8>) -> Result<(), EnvelopeError> {
+        let opened = self.cipher.open_in_place(chunk_nonce(index, is_last), Aad::from(&self.info), chunk);
+        let length = opened.map_err(|_| EnvelopeError::Decrypt)?.len();
+        chunk.truncate(length);
+        Ok(())
+    }
+}
+
+fn chunk_nonce(index: u64, is_last: bool) -> Nonce {
+    let mut nonce = [1 + u8::from(is_last), 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
+    nonce[4..].copy_from_slice(&index.to_be_bytes());
+    Nonce::assume_unique_for_key(nonce)
 }
 
 fn is_everyones_key(key: &[u8], header: &Header) -> bool {
@@ -164,7 +251,7 @@ pub fn has_recipients(envelope: &[u8], recipients: &[Recipient]) -> bool {
 
 fn split_header(envelope: &[u8]) -> Option<(Header, &[u8])> {
     let (line, ciphertext) = split_line(envelope.strip_prefix(TAG.as_bytes())?)?;
-    Some((json::from_slice(line, OVERHEAD + RECIPIENTS_MAX * BYTES_PER_RECIPIENT, JSON_DEPTH_MAX).ok()?, ciphertext))
+    Some((json::from_slice(line, StreamKey::HEAD_MAX, JSON_DEPTH_MAX).ok()?, ciphertext))
 }
 
 fn derive_key(seed: &[u8; 32], purpose: &[u8]) -> Zeroizing<[u8; 32]> {

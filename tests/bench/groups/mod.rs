@@ -4,6 +4,7 @@ mod agent;
 mod backup;
 mod connector;
 mod contact;
+mod copy;
 mod ctl;
 mod downloads;
 mod failover;
@@ -43,8 +44,9 @@ pub(crate) struct Group {
     measure: fn(bin: &Path, Size, &mut Figures) -> Result<(), Failure>,
 }
 
-pub(crate) const GROUPS: [Group; 23] = [
+pub(crate) const GROUPS: [Group; 24] = [
     Group { name: "ssh", is_default: true, measure: ssh::measure },
+    Group { name: "copy", is_default: true, measure: copy::measure },
     Group { name: "fanout", is_default: true, measure: fanout::measure },
     Group { name: "ctl", is_default: true, measure: ctl::measure },
     Group { name: "page", is_default: true, measure: page::measure },

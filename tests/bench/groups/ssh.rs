@@ -64,11 +64,11 @@ pub(crate) fn measure(bin: &Path, size: Size, figures: &mut Figures) -> Result<(
     delayed
 }
 
-fn as_alice(fleet: &Quickstart, line: &str) -> Result<String, Failure> {
+pub(super) fn as_alice(fleet: &Quickstart, line: &str) -> Result<String, Failure> {
     Ok(fleet.laptop.shell(&format!("runuser --login alice -c 'set -e; {line}' </dev/null"))?)
 }
 
-fn set_up_ssh(fleet: &Quickstart) -> Result<(), Failure> {
+pub(super) fn set_up_ssh(fleet: &Quickstart) -> Result<(), Failure> {
     fleet
         .laptop
         .copy_tools("usr/bin/python3* usr/lib/python3* usr/lib/*-linux-gnu usr/bin/parallel-ssh usr/bin/ansible*")?;

@@ -181,6 +181,8 @@ pub(super) fn body(kind: OrderKind, node: &TestNode, now: UnixTime, ssh_key: &st
         | OrderKind::InstallRuntime
         | OrderKind::Stack
         | OrderKind::DeleteStackData
+        | OrderKind::CopyTo
+        | OrderKind::CopyFrom
         | OrderKind::JoinToken
         | OrderKind::Schedule
         | OrderKind::UpdateAgent => Body::sample(kind, &OrderSample { hostname, key: node.key.public().clone(), now }),
@@ -219,6 +221,8 @@ pub(super) fn target_and_evidence(kind: OrderKind) -> (u8, Evidence) {
         | OrderKind::InstallRuntime
         | OrderKind::Stack
         | OrderKind::DeleteStackData
+        | OrderKind::CopyTo
+        | OrderKind::CopyFrom
         | OrderKind::UpdateAgent => (LEAVING, Evidence::Elsewhere),
         OrderKind::Label => (LAPSED, Evidence::Ledger(|node| node.labels.as_ref().is_some_and(|set| !set.is_empty()))),
         OrderKind::Dismiss => (GONE, Evidence::Ledger(|node| node.access() == Some(AccessState::Dismissed))),

@@ -53,6 +53,8 @@ pub fn execute_order(
         | Body::InstallRuntime(_)
         | Body::Stack(_)
         | Body::DeleteStackData(_)
+        | Body::CopyTo(_)
+        | Body::CopyFrom(_)
         | Body::UpdateAgent(_) => Err(ExecuteError::NotForWorker),
     }
 }

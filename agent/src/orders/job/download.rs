@@ -18,7 +18,7 @@ use crate::host::state::{StateDir, StateFile};
 use crate::identity::key;
 
 /// Returns a client with a connection of its own, so that heartbeats go on, and the node's certificate.
-fn connect(root: &Root, state: &StateDir) -> Result<(Client<TlsTransport>, String), Failure> {
+pub(in crate::orders) fn connect(root: &Root, state: &StateDir) -> Result<(Client<TlsTransport>, String), Failure> {
     let trust = TrustConfig::load(root)?;
     let transport = TlsTransport::new(&trust.config, &tls::client_config(&trust.root, root)?)?;
     let certificate = state.read(StateFile::Certificate)?.ok_or_else(|| Failure::new("the node has no certificate"))?;

@@ -21,12 +21,12 @@ use crate::problem::Failure;
 
 /// Returns the scope that a stored session needs for this call; `None` if none may make it.
 fn stored_scope_for(call: &Call) -> Option<ReadScope> {
-    call.row.required_read_scope(call.body.as_bytes()).filter(|scope| *scope != ReadScope::Following)
+    call.row.required_read_scope(&call.body).filter(|scope| *scope != ReadScope::Following)
 }
 
 impl OwnerIdentity {
     pub(super) async fn send_authorized(&self, call: &Call) -> Result<HttpReply, CallError> {
-        if call.row.required_read_scope(call.body.as_bytes()).is_some() && self.follows_with_a_key_that_can_lock() {
+        if call.row.required_read_scope(&call.body).is_some() && self.follows_with_a_key_that_can_lock() {
             return self.send_while_following(call).await;
         }
         let Some(needed) = stored_scope_for(call) else {

@@ -254,7 +254,7 @@ pub(crate) struct RestartArgs {
     schedule: ScheduleOptions,
 }
 
-fn parse_service(text: &str) -> Result<ServiceName, String> {
+pub(super) fn parse_service(text: &str) -> Result<ServiceName, String> {
     let name = format!("{}.service", text.strip_suffix(".service").unwrap_or(text));
     match name.parse::<ServiceName>().map_err(|error| error.to_string())? {
         service if service.is_agent_unit() => {

@@ -378,6 +378,7 @@ fn is_retryable(error: &CallError) -> bool {
         | CallError::Root(_)
         | CallError::Key(..)
         | CallError::SessionEnded
+        | CallError::Source(_)
         | CallError::Strange(_) => false,
     }
 }

@@ -12,6 +12,7 @@ mod audit;
 mod clones;
 mod completions;
 mod contexts;
+mod copy;
 mod events;
 mod expected;
 mod history;
@@ -80,6 +81,7 @@ verbs! {
     Logs(logs::LogsArgs) = at logs::show_logs;
     Services(services::ServicesArgs) = at services::list_services;
     Exec(jobs::ExecArgs) = at jobs::exec_script;
+    Cp(copy::CopyArgs) = at copy::copy_files;
     Reboot(jobs::RebootArgs) = session jobs::reboot_nodes;
     Restart(jobs::RestartArgs) = session jobs::restart_service;
     Updates(updates::UpdatesArgs) = session updates::run_updates;

@@ -290,6 +290,7 @@ async fn review_and_sign_order(
     sign::check_signable(&draft, roster, now())?;
     review::review_draft(client, me, &draft, sign::is_signed_with_an_owner_key(&view, roster)).await?;
     crate::orders::script_file::review_script_file(client, me, &draft).await?;
+    crate::copies::review::review_copy(client, me, &draft, sign::is_signed_with_an_owner_key(&view, roster)).await?;
     if draft.head().kind.is_job()
         && let Some((rules, waves)) = rollout::fetch_unsigned_waves(client, me, code, &view.draft).await?
         && waves.iter().any(|wave| wave.draft != view.draft)

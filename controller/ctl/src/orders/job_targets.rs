@@ -165,6 +165,11 @@ impl<'a> JobTargets<'a> {
         self.assume_yes = true;
     }
 
+    /// For an order that only prepares the one whose waves the options give.
+    pub(crate) fn run_at_once(&mut self) {
+        self.waves = WaveOptions::default();
+    }
+
     pub(crate) fn leave_out(&mut self, node: &NodeId) {
         self.selection.nodes.remove(node);
     }

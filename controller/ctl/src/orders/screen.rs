@@ -165,6 +165,11 @@ fn is_hash_line(body: &Body, line: &str) -> bool {
             let readers = stack.log_readers().into_iter().map(|reader| reader.key().fingerprint().to_string());
             return hashes.chain(readers).any(|hash| line.ends_with(&hash));
         }
+        Body::CopyTo(copy) => copy.stream.sha256.to_string(),
+        Body::CopyFrom(copy) => {
+            let keys = copy.readers.iter().map(|key| key.0.fingerprint().to_string());
+            return keys.chain([copy.id.to_string()]).any(|hash| line.ends_with(&hash));
+        }
         _ => return false,
     })
 }

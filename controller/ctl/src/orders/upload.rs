@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep};
 use super::follow::{OUTAGE_MAX, RETRY_GAP, is_temporary};
 use crate::call_error::{CallError, malformed_response};
 use crate::client::Client;
+use crate::copies::transfer;
 use crate::output::print_note;
 use crate::release::{HashedDraft, LocalFile};
 use crate::retry::ProgressLine;
@@ -22,7 +23,10 @@ const CHUNK_MIN: usize = 32 * 1024;
 
 pub(crate) async fn upload_files(client: &Client, draft: &HashedDraft<'_>) -> Result<(), CallError> {
     for archive in draft.files().filter(|archive| !archive.is_uploaded.load(Ordering::Relaxed)) {
-        upload(client, archive).await?;
+        match &archive.packer {
+            Some(packer) => transfer::upload(client, &draft.draft().verification_code(), packer).await?,
+            None => upload(client, archive).await?,
+        }
         archive.is_uploaded.store(true, Ordering::Relaxed);
     }
     Ok(())

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use lucia_proto::base::text::{escape, format_bytes};
-use lucia_proto::stacks::files::{StackFile, StackFiles};
+use lucia_proto::stacks::files::StackFiles;
 use lucia_proto::stacks::names::StackPath;
 use similar::TextDiff;
 
@@ -56,7 +56,7 @@ fn describe_changes(base: Option<&FetchedRevision>, new: &StackFiles, shows_new:
         };
         lines.push(announce(what, path, [mode.as_str(), if is_secret && has_new_text { SECRET } else { "" }]));
         if !is_secret && has_new_text && (shows_new || before.is_some()) {
-            lines.extend(diff_lines(before, file));
+            lines.extend(diff_texts(before.map_or(&[][..], |before| &before.bytes), &file.bytes));
         }
     }
     let parents: BTreeSet<_> = new.keys().chain(new.directories().keys()).flat_map(StackPath::parents).collect();
@@ -81,15 +81,13 @@ fn announce<const N: usize>(what: &str, path: impl std::fmt::Display, notes: [&s
 }
 
 /// Each line starts with a margin, so that a file cannot pass for our own text.
-fn diff_lines(before: Option<&StackFile>, file: &StackFile) -> Vec<String> {
+pub(crate) fn diff_texts(old: &[u8], new: &[u8]) -> Vec<String> {
     // A shell also runs a file that is not valid UTF-8, so one bad byte must not hide the rest.
-    let is_text = |file: &&StackFile| !file.bytes.contains(&0);
-    if !is_text(&file) {
-        let size = format_bytes(file.bytes.len() as u64);
+    if new.contains(&0) {
+        let size = format_bytes(new.len() as u64);
         return vec![format!("    NOT SHOWN: {size} of binary data, which could be a program")];
     }
-    let old = before.filter(is_text).map(|before| String::from_utf8_lossy(&before.bytes)).unwrap_or_default();
-    let new = String::from_utf8_lossy(&file.bytes);
+    let (old, new) = (String::from_utf8_lossy(if old.contains(&0) { &[] } else { old }), String::from_utf8_lossy(new));
     let diff = TextDiff::configure().timeout(DIFF_TIME_MAX).diff_lines(&*old, &*new).unified_diff().to_string();
     diff.split_terminator('\n').map(|line| format!("    | {}", escape(&line.replace('\t', "    ")))).collect()
 }
@@ -137,7 +135,6 @@ mod tests {
             "new      data/ (mode 777)",
         ];
         assert_eq!(files, expected);
-        let disguised = StackFile::new(&"conf".parse().unwrap(), b"#\xff\nreboot\n".into(), 0o644);
-        assert!(diff_lines(base.files.get("conf"), &disguised).iter().any(|line| line.ends_with("| +reboot")));
+        assert!(diff_texts(b"", b"#\xff\nreboot\n").iter().any(|line| line.ends_with("| +reboot")));
     }
 }

@@ -163,8 +163,9 @@ pub(crate) fn drafts_view(world: &OrderWorld, of: &[(&Draft, DraftState, Vec<Out
 #[test]
 fn what_is_signed_is_what_was_shown() {
     let world = world();
-    // An admission drafted by someone else requires typing the fingerprint; see `typed.rs`.
-    for kind in OrderKind::ALL.iter().filter(|kind| **kind != OrderKind::Admit) {
+    // An admission drafted by someone else requires typing the fingerprint; see `typed.rs`. The guide to files has
+    // the second signature of a copy, which needs its stream.
+    for kind in OrderKind::ALL.iter().filter(|kind| ![OrderKind::Admit, OrderKind::CopyTo].contains(kind)) {
         let release = TestRelease::new(&world, "0.4.1");
         let draft = match kind {
             OrderKind::UpdateAgent => release.draft(&world, |_| ()),
@@ -199,7 +200,7 @@ fn what_is_signed_is_what_was_shown() {
             world.clone(),
             look()
                 .into_iter()
-                .chain(kind.has_files().then(has_file))
+                .chain((!draft.parse().unwrap().body().files().is_empty()).then(has_file))
                 .chain([sign, confirm_removal(&world)].into_iter().take(1 + usize::from(ends_node)))
                 .collect(),
         );

@@ -99,7 +99,7 @@ fn yes_signs_nothing_that_a_lying_controller_chose() {
         for signatures in [vec![], vec![world.mallory.sign(&draft)], vec![world.bob.sign(&other)]] {
             let code = match kind {
                 OrderKind::Admit => "fingerprint_needed",
-                OrderKind::Stack => "order_unsigned",
+                OrderKind::Stack | OrderKind::CopyTo | OrderKind::CopyFrom => "order_unsigned",
                 _ => "order_unread",
             };
             let view = DraftView { draft: draft.clone(), signatures };

@@ -4,6 +4,7 @@
 
 mod alerts;
 mod audit;
+mod copies;
 mod encryption_keys;
 mod files;
 mod fleet;
@@ -111,6 +112,7 @@ async fn dispatch_node_call(
         Endpoint::Withdrawal => machines::relay_withdrawal(state, request).await,
         Endpoint::Leave => json_ok::<on::Leave>(machines::leave_fleet(state, request).await),
         Endpoint::Results => json_ok::<on::Results>(jobs::accept_node_results(state, request).await),
+        Endpoint::Upload => json_ok::<on::Upload>(copies::upload_from_node(state, request).await),
         Endpoint::Register => registration::announce(state, request).await,
         Endpoint::PollRegistration => registration::poll_announcement(state, request).await,
         // These do not complete immediately, so `dispatch` starts them.
@@ -201,6 +203,8 @@ async fn dispatch_people_call(
         PeopleCall::CancelRollout => json_ok::<on::CancelRollout>(updates::cancel_rollout(state, request).await),
         PeopleCall::UploadFile => json_ok::<on::UploadFile>(files::upload(state, request).await),
         PeopleCall::StackArchive => json_ok::<on::StackArchive>(stacks::read_archive(state, request).await),
+        PeopleCall::UploadCopy => json_ok::<on::UploadCopy>(copies::upload_from_owner(state, request).await),
+        PeopleCall::SentCopy | PeopleCall::FetchedCopy => copies::read_piece(state, request).await,
         PeopleCall::Stacks => json_ok::<on::Stacks>(stacks::list_stacks(state, request).await),
         PeopleCall::Metrics => alerts::node_metrics(state, request).await,
         PeopleCall::Schedules => json_ok::<on::Schedules>(orders::list_schedules(state).await),

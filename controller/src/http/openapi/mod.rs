@@ -140,9 +140,10 @@ fn operation(call: PeopleCall, refusals: &mut BTreeMap<String, Value>) -> Value 
     let (takes, _) = schema_names(call);
     assert_eq!(takes.is_some(), call.body_max() > 0, "{call:?}");
     if let Some(name) = takes {
+        let media_type = if name == "Bytes" { "application/octet-stream" } else { "application/json" };
         operation["requestBody"] = json!({
             "required": true,
-            "content": {"application/json": {"schema": {"$ref": format!("#/components/schemas/{name}")}}},
+            "content": {media_type: {"schema": {"$ref": format!("#/components/schemas/{name}")}}},
         });
         operation["x-lucia-body-max"] = json!(call.body_max());
     }
@@ -174,6 +175,7 @@ fn responses(call: PeopleCall, refusals: &mut BTreeMap<String, Value>) -> Value 
             "text/event-stream",
         ),
         "Metrics" => ("Metrics, compressed if the request accepts gzip.", crate::metrics::CONTENT_TYPE),
+        "Bytes" => ("A piece of the encrypted files.", "application/octet-stream"),
         "Document" => ("This document.", "application/json"),
         _ => ("Done.", "application/json"),
     };

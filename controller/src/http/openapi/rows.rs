@@ -61,7 +61,7 @@ pub(super) fn query_parameters(call: PeopleCall) -> Vec<Value> {
             "name": "after", "in": "query", "required": false, "description": "A Unix time; by default, 24 h ago.",
             "schema": {"type": "integer", "minimum": 0, "maximum": 1_u64 << 53},
         }),
-        QueryParam::AfterNumber if call == PeopleCall::StackArchive => {
+        QueryParam::AfterNumber if call == PeopleCall::StackArchive || call.path().contains("/copy") => {
             number("after", "The number of bytes to skip.", 0, 1 << 53, 0)
         }
         QueryParam::AfterNumber => number("after", "Return only entries with a higher number.", 0, 1 << 53, 0),
@@ -78,6 +78,9 @@ pub(super) fn query_parameters(call: PeopleCall) -> Vec<Value> {
         QueryParam::Text(name, most, meaning) => json!({
             "name": name, "in": "query", "required": false, "description": meaning, "schema": {"type": "string", "maxLength": most},
         }),
+        QueryParam::Limit(most, without) if call.path().contains("/copy") => {
+            number("limit", "The maximum number of bytes.", 1, count(most), count(without))
+        }
         QueryParam::Limit(most, without) => {
             number("limit", "The maximum number of entries.", 1, count(most), count(without))
         }

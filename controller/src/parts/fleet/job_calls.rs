@@ -15,7 +15,7 @@ use lucia_proto::node::agent::{QUEUE_FULL, SupportedKinds, reports_no_job, repor
 use lucia_proto::node::feature::Features;
 use lucia_proto::node::heartbeat::{Heartbeat, Updates};
 use lucia_proto::node::liveness::Liveness;
-use lucia_proto::node::report::{BodyCall, BodyProof, DownloadRequest, HeaderProof, NodeCall, Purpose};
+use lucia_proto::node::report::{BodyCall, BodyProof, DownloadRequest, HeaderProof, NodeCall, Purpose, Report};
 use lucia_proto::node::requests::RequestsReport;
 use lucia_proto::node::results::ResultsBody;
 use lucia_proto::orders::OrderId;
@@ -74,22 +74,26 @@ impl Fleet {
         Ok(body)
     }
 
-    /// Verifies a download. It names no instance, because a job makes it and outlives the agent that started it.
     pub(crate) fn verify_download_call(
         &self,
         id: &NodeId,
-        HeaderProof { certificate_pem, proof }: HeaderProof,
+        proof: HeaderProof,
         from: IpAddr,
     ) -> Result<DownloadRequest, Refusal> {
+        self.verify_transfer_call(id, Purpose::Download, proof, from)
+    }
+
+    /// Verifies a download or an upload. It names no instance, because a job makes it and outlives the agent that started it.
+    pub(crate) fn verify_transfer_call<T: Report>(
+        &self,
+        id: &NodeId,
+        purpose: Purpose,
+        HeaderProof { certificate_pem, proof }: HeaderProof,
+        from: IpAddr,
+    ) -> Result<T, Refusal> {
         let call = NodeCall { certificate_pem: certificate_pem.unwrap_or_default(), proof };
-        let AuthenticatedNode { entry, report, .. } = self.authenticate_node::<DownloadRequest>(
-            id,
-            Purpose::Download,
-            &call,
-            CertificateExpiryPolicy::Refused,
-            from,
-            self.clock.now(),
-        )?;
+        let AuthenticatedNode { entry, report, .. } =
+            self.authenticate_node::<T>(id, purpose, &call, CertificateExpiryPolicy::Refused, from, self.clock.now())?;
         if lock(&entry.state).is_frozen() {
             return Err(not_current_instance_refusal());
         }

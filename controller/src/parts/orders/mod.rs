@@ -3,6 +3,7 @@
 //! Each order has one row, and the delivery queues are in memory.
 
 mod book;
+mod copies;
 mod delivery;
 mod dispatch;
 mod drafts;
@@ -27,6 +28,7 @@ mod waves;
 mod worker_time;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
 use lucia_proto::base::ids::NodeId;
@@ -47,6 +49,7 @@ use crate::bridge::owners::OwnerQueue;
 use crate::lock::lock;
 use crate::refusal::Refusal;
 use crate::store::OpenError;
+use crate::store::copies::CopyStore;
 use crate::store::files::{FileStore, STORE_BYTES_MAX};
 use crate::store::results::ResultStore;
 use crate::store::table::{CachedTable, StatesRow};
@@ -74,6 +77,8 @@ pub struct Orders {
     book: Mutex<OrderBook>,
     /// Its own lock comes after `book`.
     files: FileStore,
+    /// Likewise.
+    copies: CopyStore,
     /// When replaced revisions were last looked for.
     swept_period: Mutex<u64>,
     /// Orders in the worker's queue.
@@ -105,6 +110,7 @@ impl Orders {
         below: PartsBelowOrders,
         queue: Arc<OwnerQueue>,
         archive: Arc<ResultStore>,
+        copies_dir: PathBuf,
     ) -> Result<Self, OpenError> {
         let Foundation { clock, store, verifier, journal, .. } = foundation.clone();
         let PartsBelowOrders { audit, fleet, people, labels, long_polls } = below;
@@ -113,6 +119,7 @@ impl Orders {
         let (state_rows, files) = (CachedTable::open(&store)?, FileStore::open(&store, STORE_BYTES_MAX)?);
         let delivery = Mutex::new(DeliveryState::new(long_polls));
         let changes = lock(&book).changes.clone();
+        let copies = CopyStore::open(copies_dir, clock.now());
         let orders = Self {
             clock,
             verifier,
@@ -124,6 +131,7 @@ impl Orders {
             queue,
             book,
             files,
+            copies,
             swept_period: Mutex::default(),
             worker_queued,
             delivery,
@@ -152,6 +160,7 @@ impl Orders {
         self.withdraw_abandoned_owner_queries();
         self.files.discard_idle_uploads(self.clock.now());
         self.delete_unused_revisions();
+        self.delete_ended_copies();
         self.advance_schedules();
         self.start_due_waves();
     }

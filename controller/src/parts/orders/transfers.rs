@@ -116,7 +116,9 @@ impl Orders {
 
     /// Refuses a signature for an order whose nodes could not download its files.
     pub(super) fn require_files(&self, entry: &TrackedOrder) -> Result<(), Refusal> {
-        let Some(missing) = entry.body.files().into_iter().find(|file| !self.files.contains(*file)) else {
+        let is_stored =
+            |file| entry.sent_copy().map_or_else(|| self.files.contains(file), |key| self.copies.is_complete(&key));
+        let Some(missing) = entry.body.files().into_iter().find(|file| !is_stored(*file)) else {
             return Ok(());
         };
         let (sha256, code) = (missing.sha256, entry.id.verification_code());
@@ -135,23 +137,20 @@ impl Orders {
     /// is gone; `invalid_body` for an offset beyond its end.
     pub(crate) fn open_download(&self, node: &NodeId, request: &DownloadRequest) -> Result<StoredFile, Refusal> {
         let now = self.clock.now();
-        let is_open_on_node = |entry: &TrackedOrder| {
-            entry.row.signed_at.is_some()
-                && may_need_files(entry, now)
-                && !entry.withholds_from(node)
-                && entry.targets_node(node)
-                && !entry.node_stage(node, now, |node: &NodeId| self.fleet.contains_node(node)).is_finished()
-        };
-        let files = lock(&self.book)
+        let (files, copy) = lock(&self.book)
             .find_including_archive(&request.order.verification_code())?
-            .filter(|entry| entry.id == request.order && is_open_on_node(entry))
-            .map(|entry| entry.body.files());
-        let Some(file) = files.into_iter().flatten().find(|file| file.sha256 == request.sha256) else {
+            .filter(|entry| entry.id == request.order && self.is_open_on_node(entry, node, now))
+            .map(|entry| (entry.body.files(), entry.sent_copy()))
+            .unwrap_or_default();
+        let Some(file) = files.into_iter().find(|file| file.sha256 == request.sha256) else {
             let message = "No open order for this node names that file. Sign a new order.";
             return Err(Refusal::new(Code::DraftNotFound, message));
         };
         if request.offset > file.size {
             return Err(Refusal::new(Code::InvalidBody, format!("offset: the file has only {} bytes.", file.size)));
+        }
+        if let Some(key) = copy {
+            return self.open_copy(&key).map(|(content, _)| StoredFile::on_disk(content, file));
         }
         let message =
             "The controller's copy of the file is missing or damaged. Sign a new order, which uploads it again.";

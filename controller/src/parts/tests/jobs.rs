@@ -1,6 +1,7 @@
 //! A node of this version that waits, takes jobs and reports on them.
 
 mod acts;
+mod copies;
 mod faults;
 mod files;
 mod long_polls;

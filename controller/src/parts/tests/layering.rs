@@ -64,7 +64,7 @@ fn each_part_needs_only_the_parts_below_it() {
     let labels = Arc::new(FleetLabels::new(Arc::clone(&foundation.journal), Arc::clone(&fleet), unconfirmed));
     let below = PartsBelowOrders { audit, fleet, people, labels, long_polls: Arc::default() };
     let results = Arc::new(ResultStore::open(&foundation.store, config.results).unwrap());
-    let orders = Orders::open(&foundation, below, owner_queue, results).unwrap();
+    let orders = Orders::open(&foundation, below, owner_queue, results, config.state_dir.join("copies")).unwrap();
     orders.tick();
     assert_eq!(orders.list_drafts(None).unwrap().drafts, []);
 }

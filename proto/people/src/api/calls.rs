@@ -7,8 +7,8 @@ use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::json;
 use lucia_proto::base::limits::{
-    AUDIT_PER_ANSWER_MAX, BODY_MAX, HOST_BODY_MAX, JSON_DEPTH_MAX, NODES_PER_ANSWER_MAX, ORDER_BODY_MAX, SIGN_IN_MAX,
-    SIGNED_ORDER_MAX,
+    AUDIT_PER_ANSWER_MAX, BODY_MAX, COPY_PIECE_MAX, HOST_BODY_MAX, JSON_DEPTH_MAX, NODES_PER_ANSWER_MAX,
+    ORDER_BODY_MAX, SIGN_IN_MAX, SIGNED_ORDER_MAX,
 };
 use lucia_proto::calls;
 use lucia_proto::calls::{Delivery, QueryParam};
@@ -151,6 +151,8 @@ const WORKER_TIME_WAIT_SECONDS: u64 = states::WORKER_TIME_WAIT_MAX.as_secs();
 
 const PROGRESS_WAIT_SECONDS: u64 = jobs::PROGRESS_WAIT_MAX.as_secs();
 
+const COPY_PIECE: QueryParam = QueryParam::Limit(COPY_PIECE_MAX, COPY_PIECE_MAX);
+
 const PACKAGE_NAMES: QueryParam =
     QueryParam::Text("name", 4200, "Packages or source packages, separated by commas. * stands for any characters.");
 const NODE_NAME: QueryParam = QueryParam::Text("node", 253, "A hostname or an id.");
@@ -164,6 +166,10 @@ pub enum EventStream {}
 /// A response that is an OpenAPI document.
 #[derive(Clone, Copy, Debug)]
 pub enum OpenApiDocument {}
+
+/// A body of plain bytes.
+#[derive(Clone, Copy, Debug)]
+pub enum RawBytes {}
 
 /// A response in Prometheus' text format.
 #[derive(Clone, Copy, Debug)]
@@ -293,6 +299,12 @@ calls! {
     UploadFile: "POST" "/api/host/files", Access::change_fleet(AuditAction::FileUploaded, Proof), uploads::CHUNK_BODY_MAX, uploads::UploadChunk => uploads::UploadView, [Code::InvalidOnboardingRequest, Code::RegistryFull, Code::PersistenceFailed];
     /// Returns the encrypted archive of a stack's deploy, or the file of a long script, from the offset `after`, at most 512 KiB at a time.
     StackArchive: "GET" "/api/host/orders/{code}/archive" ? [QueryParam::AfterNumber], Access::OWNER_READS, 0, () => stacks::ArchiveChunk, [Code::InvalidOnboardingRequest, Code::DraftNotFound, Code::PersistenceFailed];
+    /// Uploads the piece of a `copy-to` order's encrypted files that starts at the offset `after`. Only the order's owner may.
+    UploadCopy: "POST" "/api/host/orders/{code}/copy" ? [QueryParam::AfterNumber], Access::change_fleet(AuditAction::FileUploaded, Proof), COPY_PIECE_MAX, RawBytes => uploads::UploadView, [Code::InvalidOnboardingRequest, Code::DraftNotFound, Code::RegistryFull, Code::PersistenceFailed];
+    /// Returns `limit` bytes of a `copy-to` order's encrypted files, from the offset `after`. `Lucia-Size` has their whole size.
+    SentCopy: "GET" "/api/host/orders/{code}/copy" ? [QueryParam::AfterNumber, COPY_PIECE], Access::OWNER_READS, 0, () => RawBytes, [Code::InvalidOnboardingRequest, Code::DraftNotFound, Code::PersistenceFailed];
+    /// Likewise for what a node has sent for a `copy-from` order. It is deleted soon after its end was read.
+    FetchedCopy: "GET" "/api/host/orders/{code}/copy/{id}" ? [QueryParam::AfterNumber, COPY_PIECE], Access::OWNER_READS, 0, () => RawBytes, [Code::InvalidOnboardingRequest, Code::DraftNotFound, Code::PersistenceFailed];
     /// Lists what each node reports of its stacks, and what a deploy needs to know about it. Paged like `Nodes`.
     Stacks: "GET" "/api/host/stacks" ? [QueryParam::AfterName, QueryParam::Limit(NODES_PER_ANSWER_MAX, NODES_PER_ANSWER_MAX)], Access::viewer_read(Some(Scope::Nodes)), 0, () => stacks::StacksView, [Code::InvalidOnboardingRequest];
     /// Lists the schedules, with their next and last runs.
@@ -454,6 +466,8 @@ mod tests {
                             | PeopleCall::Scripts
                             | PeopleCall::Script
                             | PeopleCall::StackArchive
+                            | PeopleCall::SentCopy
+                            | PeopleCall::FetchedCopy
                     );
                     let for_signers = *row == PeopleCall::WorkerTime;
                     assert_eq!(role == Role::Viewer, own || (reads && !secret && !for_signers), "{row:?}");

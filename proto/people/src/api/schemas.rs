@@ -11,7 +11,7 @@ use serde_json::{Map, Value, json};
 use crate::api::alerts::ReceiverName;
 use crate::api::alerts::kinds::AlertName;
 use crate::api::audit::AuditActor;
-use crate::api::calls::{EventStream, OpenApiDocument, PrometheusText};
+use crate::api::calls::{EventStream, OpenApiDocument, PrometheusText, RawBytes};
 use crate::api::host_api::Minutes;
 use crate::api::scripts::ScriptName;
 use crate::api::token::{Days, TokenName, TokenScope, TokenScopes, TokenSecret};
@@ -39,6 +39,7 @@ schemas! {
     AuditActor => actor_schema(generator),
     EventStream as "Events" => json!({"type": "string"}),
     PrometheusText as "Metrics" => json!({"type": "string"}),
+    RawBytes as "Bytes" => json!({"type": "string"}),
     OpenApiDocument as "Document" => json!({"type": "object", "required": ["openapi", "paths"]}),
 }
 

@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 
 /// The most bytes of a file in one call.
 pub const CHUNK_MAX: usize = 512 * 1024;
+/// The header with the whole size of a copy.
+pub const SIZE_HEADER: &str = "lucia-size";
 /// The body of that call.
 pub const CHUNK_BODY_MAX: usize = CHUNK_MAX.div_ceil(3) * 4 + 1024;
 

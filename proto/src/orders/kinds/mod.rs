@@ -3,6 +3,7 @@
 pub(super) mod admit;
 pub(super) mod cancel;
 pub(super) mod clone_decision;
+pub(super) mod copy;
 pub(super) mod dismiss;
 pub(super) mod exec;
 pub(super) mod exec_stop;

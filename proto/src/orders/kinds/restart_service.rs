@@ -12,7 +12,8 @@ use crate::checked_text;
 use crate::orders::body::{Actor, Flow, OrderBody};
 
 /// The agent's own units and those of its jobs.
-const AGENT_UNITS: [&str; 9] = [
+const AGENT_UNITS: [&str; 10] = [
+    "lucia-copy-",
     "lucia-agent-watch.",
     "lucia-update-agent-",
     "lucia-stack-",

@@ -227,6 +227,9 @@ fn description_contains_everything_signed() {
         if let Body::Stack(stack) = read.body() {
             body["logKey"] = stack.log_readers()[0].key().fingerprint().to_string().into();
         }
+        if let Body::CopyFrom(copy) = read.body() {
+            body["readers"] = copy.readers[0].0.fingerprint().to_string().into();
+        }
         if let Body::JoinToken(order) = read.body() {
             body["create"]["key"] = order.fingerprint().to_string().into();
         }

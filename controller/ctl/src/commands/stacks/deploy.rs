@@ -356,7 +356,7 @@ fn require_docker(hosts: &[NodeStacks]) -> Result<(), DeployError> {
 }
 
 /// Returns each node's public key, once it is checked against the full fingerprint of that member.
-fn check_keys(
+pub(crate) fn check_keys(
     register: &Register,
     nodes: &BTreeSet<NodeId>,
     hosts: &[NodeStacks],

@@ -299,6 +299,9 @@ fn every_job_and_nothing_else_runs_in_waves() {
             .orders
             .add_rollout(RolloutDrafts { drafts, wave_of_node: Vec::new(), rules: AT_ONCE }, ROOT);
         assert_eq!(added.is_ok(), kind.is_job(), "{kind:?}");
+        if kind == OrderKind::CopyTo {
+            story.world.parts.orders.upload_copy(&waves[0].verification_code(), 0, b"archive", ROOT).unwrap();
+        }
         if kind.is_job() {
             waves.iter().for_each(|wave| story.sign(wave).unwrap());
             assert_eq!(story.next_wave(&nodes), [0], "{kind:?}");

@@ -170,7 +170,8 @@ fn job_subject(order: &DraftLine) -> String {
     match &order.about {
         // The other kinds work on the node as a whole, whatever their options.
         Some(about)
-            if matches!(order.kind, OrderKind::Exec | OrderKind::RestartService | OrderKind::DeleteStackData) =>
+            if matches!(order.kind, OrderKind::Exec | OrderKind::RestartService | OrderKind::DeleteStackData)
+                || order.kind.copy_direction().is_some() =>
         {
             format!("{} {}", order.kind.as_str(), escape(about.as_str()))
         }

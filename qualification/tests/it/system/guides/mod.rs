@@ -5,6 +5,7 @@ mod alerts;
 mod cargo_install;
 mod container;
 mod daily_use;
+mod files;
 mod first_alert;
 mod first_contact;
 mod high_availability;

@@ -1,6 +1,7 @@
 //! Jobs under a real systemd of both suites, ordered with the real `luciactl`.
 
 mod agent_updates;
+pub(super) mod copies;
 mod findings;
 mod keys;
 mod kills;

@@ -42,7 +42,7 @@ fn luciactl(fleet: &Quickstart, user: &str, code: i32, words: &str) -> String {
     run_as(fleet, user, code, &luciactl_line(words))
 }
 
-fn add_owner(fleet: &Quickstart, name: &str) {
+pub(super) fn add_owner(fleet: &Quickstart, name: &str) {
     sh(&fleet.laptop, &format!("useradd -m {name}"));
     let login = format!("--json login {URL} --name {name} --root-sha256 {} --no-wait 2>/dev/null", fleet.root_sha256);
     let applied: Value = serde_json::from_str(&luciactl(fleet, name, 0, &login)).unwrap();
