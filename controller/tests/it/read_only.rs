@@ -52,7 +52,8 @@ fn read_only_sessions_reach_only_their_scope() {
     const ALWAYS: &str = "Onboarding Status Nodes Agents Node Events Me Roster Trust Drafts StateOrders Draft Progress \
         Ask:services Ask:containers Updates History Rollout Labels Sessions Passkeys Tokens Audit Acts States Alerts Stacks \
         JoinTokens Metrics EncryptionKeys Schedules Packages PackageChanges";
-    const WITH_LOGS: &str = "JobResults JobResult Ask:exec-status Ask:logs Scripts Script StackArchive";
+    const WITH_LOGS: &str =
+        "FetchedCopy SentCopy JobResults JobResult Ask:exec-status Ask:logs Scripts Script StackArchive";
     let (site, world) = site_with_owners();
     let node = Machine::managed(&site, 7);
     let sessions = [(90, ReadScope::Fleet), (91, ReadScope::WithLogs), (92, ReadScope::Following)];

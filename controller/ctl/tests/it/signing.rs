@@ -133,6 +133,7 @@ fn yes_signs_nothing_that_a_lying_controller_chose() {
     let unknown = [
         ("join-token revoke", "web"),
         ("exec", "web-1 -c id"),
+        ("cp", &format!("{key_file} web-1:/etc/")),
         ("reboot", "web-1"),
         ("restart", "web-1"),
         ("updates install", "web-1"),

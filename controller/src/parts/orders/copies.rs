@@ -12,7 +12,7 @@ use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::COPY_STREAM_MAX;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::report::{UploadReply, UploadRequest};
-use lucia_proto::orders::CopyDirection;
+use lucia_proto::orders::{CopyDirection, OrderCode};
 use lucia_proto::pki::key::VerificationCode;
 
 use super::Orders;
@@ -146,7 +146,10 @@ impl Orders {
     }
 
     fn is_open(&self, entry: &TrackedOrder, now: UnixTime) -> bool {
-        !entry.is_expired(now) && !entry.is_finished(now, |node: &NodeId| self.fleet.contains_node(node))
+        // Such a refusal ends the order only until its second signature.
+        let awaits_second_owner = entry.row.nodes.iter().any(|node| node.refused == Some(OrderCode::SecondOwnerNeeded));
+        !entry.is_expired(now)
+            && (awaits_second_owner || !entry.is_finished(now, |node: &NodeId| self.fleet.contains_node(node)))
     }
 
     /// Whether the node may transfer the order's files now. It stops when the order expires, although its result is

@@ -56,6 +56,8 @@ fn owners_copy_resumes_and_ends_with_its_order() {
     assert_eq!(story.download(&story.node, order, b"archive").unwrap(), "archive");
     assert_eq!((story.stored_copies(), story.row_count(Table::FileChunks)), (1, 0));
     story.beat(&[]);
+    story.beat(&[(order, Some(OrderCode::SecondOwnerNeeded))]);
+    assert_eq!(story.stored_copies(), 1);
     story.report_end(order, 0, "");
     assert_eq!(story.stored_copies(), 0);
 }

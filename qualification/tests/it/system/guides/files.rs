@@ -29,8 +29,8 @@ fn follow_the_guide(fleet: &Quickstart) {
 
     sh(server, "echo workers = 2 >/etc/app/app.conf");
     let shown = block("files.md#see-the-differences-first").run(alice);
-    let (same, other) = shown.split_once("On web-2:").unwrap();
-    assert!(same.contains("On web-1:") && !same.contains("-workers") && other.contains("-workers = 2"), "{shown}");
+    let after = |heading| shown.split_once(heading).unwrap().1.split("On ").next().unwrap();
+    assert!(!after("On web-1:").contains("workers") && after("On web-2:").contains("-workers = 2"), "{shown}");
 
     block("files.md#copy-a-directory").run(alice);
     assert_eq!(sh(&fleet.servers["web-1"], "cat /etc/motd /etc/app/conf.d/sub/a.conf"), "hello\na\n");

@@ -38,7 +38,7 @@ pub(crate) fn owners_read_a_copy_and_the_controller_does_not(fleet: &Quickstart)
     run_as(fleet, "alice", &format!("echo {MARKER} >secret"));
     sh(server, "lucia-node-agent policy two-owners exec");
     let code = order(fleet, "cp /home/alice/secret web-1:/etc/secret", &[]);
-    eventually(&fleet.site, &format!("luciactl orders result {code} 2>&1 | grep -i 'sign'"));
+    eventually(&fleet.site, &format!("luciactl orders result {code} 2>&1 | grep -iE 'second|two owners|signature'"));
     assert_controller_has_no_marker(fleet);
     sh(server, "test ! -e /etc/secret");
     assert!(run_as(fleet, "bob", &luciactl_line(&format!("sign {code} --yes"))).contains(&format!("+{MARKER}")));
