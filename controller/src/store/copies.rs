@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt as _, FileExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, PermissionsExt as _};
 use std::path::PathBuf;
 use std::sync::Mutex;
 use std::time::Duration;
@@ -73,12 +73,9 @@ impl CopyStore {
         let parse = |entry: fs::DirEntry| {
             let name = entry.file_name().into_string().ok()?;
             let [body, sender, size] = name.split('.').collect::<Vec<_>>()[..] else { return None };
-            let copy = StoredCopy {
-                size: size.parse().ok()?,
-                received: entry.metadata().ok()?.len(),
-                used_at: now,
-                is_delivered: false,
-            };
+            let (size, file) = (size.parse().ok()?, entry.metadata().ok()?);
+            let copy =
+                StoredCopy { size, received: file.len(), used_at: now, is_delivered: file.permissions().readonly() };
             Some((CopyKey { body: body.parse().ok()?, sender: sender.to_owned() }, copy))
         };
         let copies = fs::read_dir(&directory).into_iter().flatten().flatten().filter_map(parse).collect();
@@ -162,6 +159,8 @@ impl CopyStore {
     pub(crate) fn mark_delivered(&self, key: &CopyKey, now: UnixTime) {
         if let Some(copy) = lock(&self.copies).get_mut(key).filter(|copy| !copy.is_delivered) {
             (copy.is_delivered, copy.used_at) = (true, now);
+            // The mode says so after a restart. Without it, the copy only stays until its order has expired.
+            let _ = fs::set_permissions(self.path(key, copy.size), fs::Permissions::from_mode(0o400));
         }
     }
 

@@ -76,6 +76,7 @@ fn node_stores_only_what_an_open_order_asks() {
     for (offset, expected, left) in [(0, "lo", 1), (2, "g", 0)] {
         let read = story.world.parts.orders.read_copy(&order.verification_code(), Some(story.node.id()), offset, 2);
         assert_eq!(read.unwrap(), (expected.into(), 3));
+        story = story.restart();
         story.advance_and_tick(60);
         assert_eq!(story.stored_copies(), left);
     }

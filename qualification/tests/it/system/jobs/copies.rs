@@ -92,5 +92,5 @@ pub(crate) fn kill_or_power_cut_leaves_a_whole_file(fleet: &mut Quickstart) {
         assert_eq!(results(fleet, &code)[0]["status"], "lost");
         assert_eq!(sh(&fleet.servers["web-1"], "cd /srv/target; ls -A; head -c 9 file"), "file\nold\n");
     }
-    eventually(&fleet.site, &format!("test -z \"$(ls {STORE})\""));
+    eventually(&fleet.site, &format!("! ls {STORE} | grep ."));
 }
