@@ -95,18 +95,16 @@ impl Readers {
         Self::fetch_with(client, me, |_| false).await
     }
 
-    /// Like [`Self::fetch`], with each permitted person who may change this stack on all these nodes.
-    pub(crate) async fn fetch_for_stack(
+    /// Like [`Self::fetch`], with each permitted person who could give such an order on all these nodes.
+    pub(crate) async fn fetch_for(
         client: &Client,
         me: &OwnerIdentity,
-        name: &StackName,
+        kind: OrderKind,
+        stack: Option<&StackName>,
         nodes: &BTreeSet<NodeId>,
     ) -> Result<Self, Failure> {
-        let stack = RuleSubject::One(name.as_str());
-        Self::fetch_with(client, me, |rights| {
-            nodes.iter().all(|node| rights.may_sign(OrderKind::Stack, stack, Some(node)))
-        })
-        .await
+        let subject = stack.map_or(RuleSubject::Every, |name| RuleSubject::One(name.as_str()));
+        Self::fetch_with(client, me, |rights| nodes.iter().all(|node| rights.may_sign(kind, subject, Some(node)))).await
     }
 
     async fn fetch_with(

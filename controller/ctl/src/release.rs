@@ -143,8 +143,10 @@ impl<'a> HashedDraft<'a> {
         if let Body::Exec(Exec { inputs: ScriptInputs { secrets: Some(_), .. }, .. }) = draft.body() {
             named.remove(0);
         }
-        let revision = revision
-            .filter(|file| matches!(draft.head().kind, OrderKind::Stack | OrderKind::Exec | OrderKind::CopyTo) && named == [file.listed]);
+        let revision = revision.filter(|file| {
+            matches!(draft.head().kind, OrderKind::Stack | OrderKind::Exec | OrderKind::CopyTo)
+                && named == [file.listed]
+        });
         if named.is_empty() || revision.is_some() {
             return Ok(Self { draft, archives: Vec::new(), revision, secrets: None });
         }

@@ -25,8 +25,8 @@ use crate::site::{RawResponse, Site, Tls, exchange, read_response, request};
 use crate::slow::wait_until;
 
 /// `uptime`, the script of the sample order, and `secret`, both in base64.
-const SCRIPT: &str = "dXB0aW1lCg==";
-const OUTPUT: &str = "c2VjcmV0";
+pub(crate) const SCRIPT: &str = "dXB0aW1lCg==";
+pub(crate) const OUTPUT: &str = "c2VjcmV0";
 
 fn start() -> StartId {
     StartId::from_random([1; 16])
@@ -49,7 +49,7 @@ pub(crate) fn results(site: &Site, node: &Machine, results: &[Value], answers: &
     site.send(&request("POST", &Endpoint::Results.path_for(node.id()), &[], &json!(call).to_string()))
 }
 
-fn fleet() -> (Site, OrderWorld, Machine) {
+pub(crate) fn fleet() -> (Site, OrderWorld, Machine) {
     let site = Site::with_settings("metrics = { listen = \"127.0.0.1:0\" }\n", Default::default());
     let (world, node) = (OrderWorld::new(site.at), Machine::managed(&site, 7));
     publish_roster(&site, &world);
@@ -91,7 +91,7 @@ fn output() -> Value {
     json!({"head": OUTPUT, "omittedBytes": 0, "tail": ""})
 }
 
-fn report_job_done(site: &Site, node: &Machine, order: OrderId) {
+pub(crate) fn report_job_done(site: &Site, node: &Machine, order: OrderId) {
     let summary = json!({"end": "done", "exitCode": 0, "endedAt": site.now()});
     assert_eq!(
         results(site, node, &[json!({"order": order, "summary": summary, "output": output()})], &[]).status,

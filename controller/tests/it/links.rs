@@ -19,7 +19,7 @@ use crate::site::{NAME, RawResponse, Site, request};
 
 const LINKS: &str = PeopleCall::MakeLink.path();
 
-fn make_link(site: &Site, who: &TestOwner) -> SignInLink {
+pub(crate) fn make_link(site: &Site, who: &TestOwner) -> SignInLink {
     call(site, who, "POST", LINKS, "").read()
 }
 
@@ -28,7 +28,7 @@ fn open_from(site: &Site, link: &SignInLink, origin: &str) -> RawResponse {
     site.send(&request("POST", PeopleCall::SignInWithLink.path(), &[("Origin", origin)], &body))
 }
 
-fn open(site: &Site, link: &SignInLink) -> RawResponse {
+pub(crate) fn open(site: &Site, link: &SignInLink) -> RawResponse {
     open_from(site, link, origin(site).as_str())
 }
 

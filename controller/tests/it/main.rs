@@ -32,6 +32,7 @@ mod page_jobs;
 mod page_orders;
 mod page_stacks;
 mod read_only;
+mod rules;
 mod sign_in;
 mod signed;
 mod site;

@@ -14,11 +14,11 @@ use lucia_proto::base::limits::OWNER_PROOF_HEADER_MAX;
 use lucia_proto::calls::Endpoint;
 use lucia_proto::node::phase::MachinePhase;
 use lucia_proto::node::report::{BareReport, HeaderProof, PROOF_HEADER, Purpose};
-use lucia_proto::owners::owner::OwnerId;
 use lucia_proto::owners::owner::Role;
+use lucia_proto::owners::owner::{Owner, OwnerId};
 use lucia_proto::owners::owner_proof::{Method, OWNER_PROOF_HEADER, OwnerProof, OwnerRequest};
 use lucia_proto::pki::key::PrivateKey;
-use lucia_proto::test_support::{OrderWorld, TestOwner};
+use lucia_proto::test_support::{OrderWorld, TestOwner, rule};
 
 use crate::machine::{Machine, next_challenge};
 use crate::site::{RawResponse, Site, exchange, request};
@@ -203,7 +203,11 @@ fn every_row_of_both_tables_by_everyone() {
     let frozen = Machine::managed(&site, 2);
     freeze(&site, &frozen);
     let absent = Machine::new(3);
-    world.change_roster(|roster| roster.owners.retain(|owner| owner.name.as_str() != "bob"));
+    let colleague = TestOwner::new("carol", 49);
+    world.change_roster(|roster| {
+        roster.owners.retain(|owner| owner.name.as_str() != "bob");
+        roster.owners.push(Owner { rules: vec![rule("restart", "elsewhere")], ..colleague.entry(Role::Permitted) });
+    });
     publish_roster(&site, &world);
     let token = token(&site, &world);
     let rows = Endpoint::ALL.iter().map(|row| (format!("{row:?}"), row.method(), row.path(), row.body_max(), false));
@@ -230,10 +234,11 @@ fn every_row_of_both_tables_by_everyone() {
             person(&world.bob),
             with_token(&site, &token, method, &target, body).code(),
             site.operator_call(method, &target, body).code(),
+            person(&colleague),
         ];
         writeln!(table, "{name} | {}", answers.join(" | ")).unwrap();
     }
-    // row | no proof | a node | a frozen node | a viewer | an owner | a removed owner | a token of every scope | the operator
+    // row | no proof | a node | a frozen node | a viewer | an owner | a removed owner | a token of every scope | the operator | a permitted person
     expect_test::expect_file!["owners.txt"].assert_eq(&table);
 }
 

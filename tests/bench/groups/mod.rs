@@ -15,6 +15,7 @@ mod page;
 mod provisioning;
 mod register;
 mod rollback;
+mod rules;
 mod scale;
 mod schedules;
 mod ssh;
@@ -44,9 +45,10 @@ pub(crate) struct Group {
     measure: fn(bin: &Path, Size, &mut Figures) -> Result<(), Failure>,
 }
 
-pub(crate) const GROUPS: [Group; 24] = [
+pub(crate) const GROUPS: [Group; 25] = [
     Group { name: "ssh", is_default: true, measure: ssh::measure },
     Group { name: "copy", is_default: true, measure: copy::measure },
+    Group { name: "rules", is_default: true, measure: rules::measure },
     Group { name: "fanout", is_default: true, measure: fanout::measure },
     Group { name: "ctl", is_default: true, measure: ctl::measure },
     Group { name: "page", is_default: true, measure: page::measure },

@@ -24,7 +24,6 @@ use lucia_proto::pki::key::{Base64PublicKey, VerificationCode};
 use serde::Serialize;
 
 use super::jobs::{parse_service, watch_job};
-use crate::orders::node_keys::check_keys;
 use crate::client::OwnerIdentity;
 use crate::copies::error::CopyError;
 use crate::copies::fetch::{FetchOutcome, fetch_all};
@@ -34,6 +33,7 @@ use crate::files::{display_path, parent_dir};
 use crate::keys::owner_key::OwnerKeyError;
 use crate::orders::follow::NOT_DONE;
 use crate::orders::job_targets::{JobOptions, JobTargets};
+use crate::orders::node_keys::check_keys;
 use crate::orders::sign::{self, SignError};
 use crate::output::text::abbreviated_list;
 use crate::output::{print_note, write_stderr};
@@ -204,7 +204,7 @@ async fn send(
     let targets = JobTargets::choose(session, me, &args.options, OrderKind::CopyTo).await?;
     let hosts: Vec<NodeStacks> = fetch_rows(client, targets.register()?, targets.ids()).await?;
     let mut recipients = check_keys(targets.register()?, targets.ids(), &hosts).map_err(CopyCommandError::Keys)?;
-    recipients.extend(Readers::fetch(client, me).await?.all);
+    recipients.extend(Readers::fetch_for(client, me, OrderKind::CopyTo, None, targets.ids()).await?.all);
 
     let (top, failed) = (source.to_owned(), |error| CopyError::local(source, error));
     let open = Box::new(move |entry: &CopyEntry| Ok(local::open_entry(&top, entry)?));
@@ -265,7 +265,7 @@ async fn order_fetch(
     if targets.count() > ORDER_NODES_MAX {
         return Err(CopyCommandError::TooMany.into());
     }
-    let readers = Readers::fetch(&session.client, me)
+    let readers = Readers::fetch_for(&session.client, me, OrderKind::CopyFrom, None, targets.ids())
         .await?
         .all
         .iter()

@@ -13,6 +13,7 @@ use lucia_people::api::owner_api::DraftView;
 use lucia_people::api::scripts::{ScriptName, ScriptView};
 use lucia_people::api::waves::{RolloutView, WaveState};
 use lucia_proto::base::code::Code;
+use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::{ORDER_LIFETIME_MAX, SCRIPT_FILE_MAX, SCRIPT_MEMORY_MIB};
 use lucia_proto::base::names::BadAccountName;
@@ -170,6 +171,18 @@ pub(super) async fn exec_script(invocation: &Invocation, args: ExecArgs) -> Resu
     old_agents.require_none()
 }
 
+/// Returns whether the worker has signed this version of a script under this name, so that the controller cannot have swapped it.
+async fn is_named_in_rules(
+    session: &Session,
+    me: &OwnerIdentity,
+    name: &ScriptName,
+    (interpreter, sha256): (Interpreter, Digest),
+) -> Result<bool, Failure> {
+    let (trust, script) = (trust::fetch(&session.client, me).await?, format!("{interpreter}:{sha256}"));
+    let mut permissions = trust.roster.owner(me.id()).into_iter().flat_map(|it| &it.rules).flat_map(|rule| &rule.allow);
+    Ok(permissions.any(|permission| permission.script() == Some((name.as_str(), &script))))
+}
+
 async fn submit_script(
     session: &Session,
     args: &ExecArgs,
@@ -182,7 +195,7 @@ async fn submit_script(
         let saved: ScriptView = session.client.call(PeopleCall::Script, name).await?;
         let version = (*interpreter.get_or_insert(saved.line.interpreter), saved.script.sha256());
         let known = Confirmations::load(me)?.scripts.remove(name);
-        if known != Some(version) {
+        if known != Some(version) && !is_named_in_rules(session, me, name, version).await? {
             if options.yes {
                 return Err(ScriptError::Unconfirmed(name.clone()).into());
             }

@@ -2,7 +2,7 @@
 
 use lucia_people::api::owner_api::DraftView;
 use lucia_proto::base::limits::SCRIPT_FILE_MAX;
-use lucia_proto::orders::{Body, OrderScript, ParsedDraft, quote_script, script_text};
+use lucia_proto::orders::{Body, OrderKind, OrderScript, ParsedDraft, quote_script, script_text};
 use lucia_proto::owners::roster::VerifiedRoster;
 use lucia_proto::pki::envelope::{self, EnvelopeError};
 use lucia_proto::pki::key::VerificationCode;
@@ -54,7 +54,8 @@ pub(crate) async fn review_script_file(
         return Err(malformed_response("the script is not the one that the order names").into());
     }
     let bytes = if exec.inputs.is_private() {
-        let owners = Readers::fetch(client, me).await?;
+        let nodes = draft.head().nodes.iter().cloned().collect();
+        let owners = Readers::fetch_for(client, me, OrderKind::Exec, None, &nodes).await?;
         if !exec.inputs.output_readers().iter().all(|reader| owners.all.contains(reader)) {
             return Err(ScriptFileError::OtherReaders(code).into());
         }

@@ -1,6 +1,6 @@
 //! What an owner must see before they sign a `stack` order that was drafted elsewhere.
 
-use lucia_proto::orders::{Body, ParsedDraft, StackAction, StackOrder};
+use lucia_proto::orders::{Body, OrderKind, ParsedDraft, StackAction, StackOrder};
 use lucia_proto::pki::key::VerificationCode;
 
 use super::diff::show_changes;
@@ -47,7 +47,7 @@ pub(crate) async fn review_draft(
     let (Body::Stack(order), code) = (draft.body(), draft.verification_code()) else { return Ok(()) };
     require_signed_if_stack(draft, is_signed)?;
     let (name, nodes) = (&order.name, draft.head().nodes.iter().cloned().collect());
-    let readers = Readers::fetch_for_stack(client, me, name, &nodes).await?;
+    let readers = Readers::fetch_for(client, me, OrderKind::Stack, Some(name), &nodes).await?;
     if !is_signed && !has_only_owners_as_readers(order, &readers) {
         return Err(StackReviewError::ForeignReader(code).into());
     }

@@ -54,10 +54,11 @@ pub(super) async fn require_rule(state: &AppState, call: PeopleCall, request: &C
             PeopleCall::UploadFile => {
                 OrderKind::ALL.iter().any(|kind| kind.gives_root() && rights.may_sign(*kind, RuleSubject::Any, None))
             }
-            PeopleCall::DropDraft | PeopleCall::CancelRollout => {
+            // Reading a fetched copy deletes it.
+            PeopleCall::DropDraft | PeopleCall::CancelRollout | PeopleCall::UploadCopy | PeopleCall::FetchedCopy => {
                 parts.orders.draft_line(code()?)?.owner == rights.person.id
             }
-            PeopleCall::JobResults | PeopleCall::JobResult | PeopleCall::StackArchive => {
+            PeopleCall::JobResults | PeopleCall::JobResult | PeopleCall::StackArchive | PeopleCall::SentCopy => {
                 parts.orders.is_within_rules(&rights, code()?, node.as_ref())?
             }
             PeopleCall::Ask => query.zip(node).is_some_and(|(query, node)| may_query(parts, &rights, &query, &node)),

@@ -104,6 +104,7 @@ impl OrderBody for CopyTo {
     const ACTORS: &'static [Actor] = &[Actor::Node];
     const GIVES_ROOT: bool = true;
     const HAS_FILES: bool = true;
+    const PERMITTED_AS: Option<OrderKind> = Some(OrderKind::CopyTo);
     const COPY_DIRECTION: Option<CopyDirection> = Some(CopyDirection::ToNodes);
     const CAN_RETRY: bool = false;
 
@@ -194,6 +195,7 @@ impl OrderBody for CopyFrom {
     // It reads a node's key and its password hashes.
     const GIVES_ROOT: bool = true;
     const HAS_FILES: bool = true;
+    const PERMITTED_AS: Option<OrderKind> = Some(OrderKind::CopyFrom);
     const COPY_DIRECTION: Option<CopyDirection> = Some(CopyDirection::FromNodes);
     const CAN_RETRY: bool = false;
 

@@ -297,8 +297,9 @@ impl OrderBody for Exec {
         self.inputs.secrets.iter().map(|secrets| secrets.file).chain(script).collect()
     }
 
+    /// Inputs could make an approved script do anything.
     fn rule_subject(&self) -> Option<String> {
-        Some(format!("{}:{}", self.interpreter, self.script.sha256()))
+        self.is_plain().then(|| format!("{}:{}", self.interpreter, self.script.sha256()))
     }
 
     fn describe(&self, lines: &mut Vec<String>) {

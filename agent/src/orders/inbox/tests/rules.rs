@@ -140,6 +140,8 @@ fn subject_and_every_included_kind_need_their_permission() {
         (world.body(OrderKind::Cancel), "stack", &format!("stack:{stack},cancel")),
         (exec(r#""interpreter":"sh""#), &script, &format!("script:up:sh:{}", Digest::of(b"uptime"))),
         (exec(r#""interpreter":"python3""#), "exec", &script),
+        (exec(r#""interpreter":"sh","inputs":{"arguments":["-x"]}"#), "exec", &script),
+        (exec(r#""interpreter":"sh","inputs":{"environment":[{"name":"A","value":""}]}"#), "exec", &script),
         (world.body(OrderKind::ExecStop), "exec", &script),
         (with(OrderKind::Restart, step), "restart,exec", &format!("restart,{script}")),
         (reboots, "install-updates,restart", "install-updates,restart-service"),

@@ -9,7 +9,8 @@ use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::{SCRIPT_ARGUMENTS_MAX, SCRIPT_VARIABLES_MAX, SECRET_BYTES_MIN, SECRETS_BYTES_MAX};
 use lucia_proto::base::text::format_bytes;
 use lucia_proto::orders::{
-    BadVariableName, Exec, OrderFile, OrderScript, Script, ScriptInputs, ScriptSecrets, ScriptVariable, VariableName,
+    BadVariableName, Exec, OrderFile, OrderKind, OrderScript, Script, ScriptInputs, ScriptSecrets, ScriptVariable,
+    VariableName,
 };
 use lucia_proto::pki::envelope::{self, EnvelopeError, Recipient};
 use lucia_proto::pki::key::Base64PublicKey;
@@ -179,7 +180,7 @@ impl CheckedInputs {
             check_keys(register, ids, &fetch_rows(client, register, ids).await?).map_err(InputError::Encrypt)?;
         if self.is_private {
             exec.interpreter.check_reads_as_shown(text).map_err(|why| SignError::Draft(why.into()))?;
-            let Readers { all, left_out, .. } = Readers::fetch(client, me).await?;
+            let Readers { all, left_out, .. } = Readers::fetch_for(client, me, OrderKind::Exec, None, ids).await?;
             if let Some(names) = abbreviated_list(&left_out, true) {
                 print_note(&format!(
                     "Warning: {names} will not be able to read or sign this script. To read later ones, each runs: luciactl account share-key"

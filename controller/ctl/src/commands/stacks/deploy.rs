@@ -222,8 +222,10 @@ impl<'a> ShownDeploy<'a> {
         if targets.count() == 0 {
             return Err(DeployError::NoNodes(name).into());
         }
-        let (readers, mut notes) =
-            (Readers::fetch_for_stack(client, me, &name, targets.ids()).await?, FormerNotes::load(me)?);
+        let (readers, mut notes) = (
+            Readers::fetch_for(client, me, OrderKind::Stack, Some(&name), targets.ids()).await?,
+            FormerNotes::load(me)?,
+        );
         let last = fetch_last_revisions(client, &history, targets.ids(), &readers.own_key).await;
         if !known.is_disjoint(targets.ids()) {
             let noted = notes.env_files.get(&name).map(String::as_str);
@@ -367,7 +369,7 @@ pub(crate) async fn deploy_again(
 ) -> Result<Draft, Failure> {
     let client = &session.client;
     let (trust, nodes) = (trust::fetch_confirmed(client, me).await?, BTreeSet::from([node.clone()]));
-    let readers = Readers::fetch_for_stack(client, me, name, &nodes).await?;
+    let readers = Readers::fetch_for(client, me, OrderKind::Stack, Some(name), &nodes).await?;
     let FetchedRevision { id, files, is_partial, .. } = open_archive(name, deploy, archive, &readers.own_key)?;
     if is_partial {
         return Err(DeployError::Partial(name.clone()).into());

@@ -219,7 +219,7 @@ pub(super) async fn submit_change(
     if let StackAction::Restart(Some(service)) = &action {
         require_service(name, service, &chosen)?;
     }
-    let readers = Readers::fetch_for_stack(&session.client, me, name, targets.ids()).await?;
+    let readers = Readers::fetch_for(&session.client, me, OrderKind::Stack, Some(name), targets.ids()).await?;
     let order = build_order(name, action, *timeout, &readers, chosen.iter())?;
     match &change {
         StackChange::Update { schedule, .. } => {
