@@ -4,7 +4,6 @@ use std::path::Path;
 
 use lucia_daemon::clock;
 use lucia_people::api::host_api::StatusView;
-use lucia_proto::node::agent::supported_features;
 use lucia_proto::node::heartbeat::HeartbeatReply;
 use lucia_proto::orders::exchange::OrdersReport;
 use lucia_proto::owners::owner::{Owner, Role};
@@ -72,8 +71,7 @@ async fn count_checks(fleet: &mut Fleet, roster_version: u64) -> Result<f64, Fai
     };
     let (before, mut by_nodes) = (by_controller(fleet)?, 0);
     for node in &mut fleet.nodes {
-        (node.orders, node.features) =
-            (Some(OrdersReport { roster_version, ..up_to_date_report() }), supported_features());
+        node.orders = Some(OrdersReport { roster_version, ..up_to_date_report() });
         let reply: HeartbeatReply = serde_json::from_slice(&node.heartbeat().await?.body)?;
         by_nodes += u64::from(reply.orders.is_some_and(|orders| orders.roster.is_some()));
     }

@@ -129,8 +129,11 @@ pub(super) async fn show_or_change_labels(session: &Session, mut args: LabelArgs
     let changed = if change.nodes.is_empty() { None } else { apply(session, &[change], &fleet, true).await? };
     let current = changed.as_ref().unwrap_or(&register);
     let labels_of = |node: &RegisteredNode| current.node(&node.id()).and_then(|node| node.labels.clone());
-    let name = |node: &RegisteredNode| (nodes.len() > 1).then(|| node.hostname.to_string());
-    nodes.iter().try_for_each(|node| print_labels(session, name(node), &labels_of(node).unwrap_or_default()))
+    let row = |node: &&RegisteredNode| NodeLabels {
+        hostname: node.hostname.clone(),
+        labels: labels_of(node).unwrap_or_default(),
+    };
+    print_labels(session, &args.nodes, &Vec::from_iter(nodes.iter().map(row)))
 }
 
 /// Gives labels to nodes that this owner has just added.
@@ -146,16 +149,14 @@ pub(super) async fn set_labels(session: &Session, nodes: BTreeSet<NodeId>, label
 async fn show_labels(session: &Session, choice: &NodeChoice) -> Result<(), Failure> {
     let nodes = choice.select_for_reading(&session.client).await?;
     let rows = session.client.fetch_label_rows().await?;
-    for node in &nodes {
-        let row = rows.iter().find(|row| row.node_id == node.node_id);
-        print_labels(
-            session,
-            choice.single_name().is_none().then(|| node.hostname.to_string()),
-            &row.map(|row| row.labels.clone()).unwrap_or_default(),
-        )?;
-        if row.is_some_and(|row| row.unconfirmed) {
-            print_note("No owner has signed these labels yet. Run: luciactl nodes label --confirm");
-        }
+    let rows: BTreeMap<_, _> = rows.iter().map(|row| (&row.node_id, row)).collect();
+    let listed = nodes.iter().map(|node| {
+        let labels = rows.get(&node.node_id).map(|row| row.labels.clone()).unwrap_or_default();
+        NodeLabels { hostname: node.hostname.clone(), labels }
+    });
+    print_labels(session, choice, &Vec::from_iter(listed))?;
+    if nodes.iter().any(|node| rows.get(&node.node_id).is_some_and(|row| row.unconfirmed)) {
+        print_note("No owner has signed these labels yet. Run: luciactl nodes label --confirm");
     }
     Ok(())
 }
@@ -219,11 +220,21 @@ async fn apply(
 }
 
 /// `name` tells several nodes apart.
-fn print_labels(session: &Session, name: Option<String>, labels: &Labels) -> Result<(), Failure> {
-    let name = name.map(|name| format!("{name}: ")).unwrap_or_default();
-    session
-        .out
-        .print(labels, || if labels.is_empty() { format!("{name}No labels.\n") } else { format!("{name}{labels}\n") })
+#[derive(serde::Serialize)]
+struct NodeLabels {
+    hostname: Hostname,
+    labels: Labels,
+}
+
+/// Prints only the labels for a node that was named alone, and otherwise a list.
+fn print_labels(session: &Session, choice: &NodeChoice, nodes: &[NodeLabels]) -> Result<(), Failure> {
+    let line = |labels: &Labels| if labels.is_empty() { "No labels.\n".to_owned() } else { format!("{labels}\n") };
+    match nodes {
+        [node] if choice.single_name().is_some() => session.out.print(&node.labels, || line(&node.labels)),
+        nodes => session.out.print(&BTreeMap::from([("nodes", nodes)]), || {
+            nodes.iter().map(|node| format!("{}: {}", node.hostname, line(&node.labels))).collect()
+        }),
+    }
 }
 
 fn parse_label_changes(changes: &[String]) -> Result<LabelNodes, BadLabels> {

@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 pub const REMOVED: &str = "removed, access not yet withdrawn";
 
 /// The features without which an agent refuses some orders of a kind that it knows.
-const ORDER_FEATURES: [&str; 2] = [PATCH_RUNS, SCRIPT_INPUTS, lucia_proto::owners::rules::RULES];
+const ORDER_FEATURES: [&str; 3] = [PATCH_RUNS, SCRIPT_INPUTS, lucia_proto::owners::rules::RULES];
 
 /// Response of `GET /api/host/agents`.
 #[serde_with::skip_serializing_none]
