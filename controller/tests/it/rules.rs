@@ -46,7 +46,7 @@ fn scripts_results_and_logs_are_readable_only_within_rules() {
             get(&PeopleCall::JobResults.path_for(&code)).contains(OUTPUT),
             get(&PeopleCall::job_result_path(&code, node.id())).contains(OUTPUT),
             page(&format!("/orders/{code}")).contains("| uptime"),
-            page(&format!("/orders/{code}")).contains(">secret"),
+            page(&format!("/orders/{code}")).contains("\nsecret</pre>"),
         ];
         let reads_script = [
             get(&PeopleCall::Script.path_for(&"saved")).contains(SCRIPT),
@@ -63,6 +63,7 @@ fn scripts_results_and_logs_are_readable_only_within_rules() {
 #[test]
 fn drafts_and_buttons_follow_the_rules() {
     let (site, mut world, node) = fleet();
+    site.set_labels(node.id(), "env=prod");
     let (name, alices) = (node.node.hostname.to_string(), world.draft(OrderKind::Restart, |_| ()));
     let code = OrderId::from_head_json(&alices.head_json).verification_code();
     assert_eq!(site.operator_call("POST", PeopleCall::AddDraft.path(), &json!(alices).to_string()).status, 200);

@@ -110,6 +110,7 @@ fn every_command_of_the_documents_exists() {
         let words: Vec<&str> = line.split_whitespace().collect();
         let words = match words.as_slice() {
             ["sudo" | "LUCIA_ALLOW_DOWNGRADE=1" | "SSH_AUTH_SOCK=$LUCIACTL_AUTH_SOCK", rest @ ..] => rest,
+            ["TOKEN=$(cat", _, rest @ ..] => rest,
             all => all,
         };
         match words {

@@ -254,11 +254,11 @@ pub(crate) const WRITES: &[(&str, usize)] = &[
     ("agent/src/orders/job/files.rs", 4),
     // A copy that nothing depends on: a script's result is in its job's file.
     ("agent/src/orders/job/whole_output.rs", 2),
-    // orders.json, roster.json and bundle.json of a node with owners: the agent's own tests walk them until a
+    // orders.json, roster.json, rules.json and bundle.json of a node with owners: the agent's own tests walk them until a
     // world here has owners.
     ("agent/src/orders/record.rs", 2),
     ("agent/src/orders/inbox.rs", 3),
-    ("agent/src/owners/stored.rs", 1),
+    ("agent/src/owners/stored.rs", 2),
     // `policy allow|two-owners|forbid`: the agent's own tests walk it.
     ("agent/src/owners/policy/edit.rs", 1),
     // agent/src/stacks/directory/tests.rs and tests/it/system/stacks walk them.

@@ -171,7 +171,7 @@ pub(super) async fn copy_files(invocation: &Invocation, mut args: CopyArgs) -> R
         CopyRequest::From(path, target) => {
             let order = async {
                 let targets = JobTargets::choose(session, me, &args.options, OrderKind::CopyFrom).await?;
-                let destination = Destination::new(target, targets.count() > 1 || args.chooses_several())?;
+                let destination = FetchTarget::new(target, targets.count() > 1 || args.chooses_several())?;
                 Ok::<_, Failure>((order_fetch(session, me, &targets, path, false).await?, destination))
             };
             let (draft, destination) = Box::pin(order).await.map_err(Failure::mark_not_run)?;
@@ -188,7 +188,7 @@ pub(super) async fn copy_files(invocation: &Invocation, mut args: CopyArgs) -> R
             if !sign::is_signed_with_an_owner_key(&view, &trust::fetch(&session.client, me).await?.roster) {
                 return Err(CopyCommandError::NotAFetch(code).into());
             }
-            save_all(session, me, &view.draft, &Destination::new(target, read.head().nodes.len() > 1)?).await
+            save_all(session, me, &view.draft, &FetchTarget::new(target, read.head().nodes.len() > 1)?).await
         }
     }
 }
@@ -280,7 +280,7 @@ fn directory_of(file: &Path) -> &Path {
 }
 
 /// Where fetched files go.
-enum Destination {
+enum FetchTarget {
     /// Under this name.
     Exactly(PathBuf),
     /// Into this directory, under the name in the order.
@@ -289,7 +289,7 @@ enum Destination {
     ByNode(PathBuf),
 }
 
-impl Destination {
+impl FetchTarget {
     fn new(target: PathBuf, has_several_nodes: bool) -> Result<Self, CopyError> {
         let is_directory =
             has_several_nodes || target.is_dir() || target.as_os_str().as_encoded_bytes().ends_with(b"/");
@@ -329,7 +329,7 @@ async fn save_all(
     session: &Session,
     me: &OwnerIdentity,
     draft: &Draft,
-    destination: &Destination,
+    destination: &FetchTarget,
 ) -> Result<(), Failure> {
     let read = draft.parse().map_err(SignError::Draft)?;
     let code = read.verification_code();

@@ -278,6 +278,7 @@ fn fleet_views() -> Vec<Sample> {
 
 fn people() -> Vec<Sample> {
     let signed = json!({"payload": "AAAA", "signature": "AAAA"});
+    let roster = json!({"payload": "AAAA", "signature": "AAAA", "rules": "AAAA"});
     let token = json!({
         "code": CODE, "name": "prometheus", "owner": "alice", "scopes": ["nodes", "status"], "addedAt": AT,
         "expiresAt": AT, "usedAt": AT,
@@ -304,10 +305,10 @@ fn people() -> Vec<Sample> {
             }),
         ),
         Sample::new::<ApplicationReceipt>("Applied", json!({"verificationCode": CODE, "expiresAt": AT})),
-        Sample::new::<RosterView>("RosterView", json!({"roster": signed, "bundle": signed})),
+        Sample::new::<RosterView>("RosterView", json!({"roster": roster, "bundle": signed})),
         Sample::new::<TrustView>(
             "TrustView",
-            json!({"bundle": signed, "roster": signed, "register": signed, "registerContent": "{}", "answer": signed}),
+            json!({"bundle": signed, "roster": roster, "register": signed, "registerContent": "{}", "answer": signed}),
         ),
         Sample::new::<JoinTokensView>(
             "JoinTokensView",

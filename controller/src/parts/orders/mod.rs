@@ -120,7 +120,7 @@ impl Orders {
         let (state_rows, files) = (CachedTable::open(&store)?, FileStore::open(&store, STORE_BYTES_MAX)?);
         let delivery = Mutex::new(DeliveryState::new(long_polls));
         let changes = lock(&book).changes.clone();
-        let copies = CopyStore::open(copies_dir, clock.now());
+        let copy_store = CopyStore::open(copies_dir, clock.now());
         let orders = Self {
             clock,
             verifier,
@@ -132,7 +132,7 @@ impl Orders {
             queue,
             book,
             files,
-            copies,
+            copies: copy_store,
             swept_period: Mutex::default(),
             worker_queued,
             delivery,

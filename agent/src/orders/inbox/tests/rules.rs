@@ -222,3 +222,26 @@ fn rules_survive_a_restart_or_are_fetched_again() {
     node.offer_roster(full);
     assert_eq!(node.refusal_of(&node.world.body(OrderKind::Restart)), None);
 }
+
+#[test]
+fn crash_never_pairs_a_roster_with_other_rules() {
+    for nth in 0.. {
+        let mut node = InboxFixture::with_rules(&[rule("restart", "*")]);
+        node.world.permit_victor(&[rule("logs", "*")]);
+        let (new, plan) = (node.world.roster.signed().clone(), crash_at(&node.scratch.root().state(), nth));
+        drop(node.try_offer(&OrdersReply { roster: Some(new.clone()), ..OrdersReply::default() }));
+        let has_crashed = plan.crashed().is_some();
+        drop(plan);
+        node.restart();
+        node.hear_labels(Some(""));
+        let (body, has_all) =
+            (node.world.body(OrderKind::Restart), node.next_report().roster_version == node.world.roster.version());
+        assert_eq!(node.refusal_of(&body), if has_all { REFUSED } else { Some(OrderCode::RosterBehind) }, "{nth}");
+        node.offer_roster(new);
+        assert_eq!(node.refusal_of(&body), REFUSED, "{nth}");
+        if !has_crashed {
+            assert!(has_all && nth > 5, "{nth}");
+            break;
+        }
+    }
+}
