@@ -49,8 +49,9 @@ fn restart_as_colleague(fleet: &Quickstart, screen: &Timeline) -> io::Result<()>
 
 fn deploy_as_runner(fleet: &Quickstart, screen: &Timeline) -> io::Result<()> {
     stacks::install_docker_once(fleet, screen)?;
+    on_first_server(fleet, "docker images -q localhost:5000/shop | xargs -r docker rmi -f")?;
     stacks::push_image(fleet, "trap exit TERM; sleep 3600 & wait")?;
-    fleet.as_owner("luciactl nodes label web-1 env=prod --yes")?.finish()?;
+    fleet.as_owner("luciactl nodes label web-1 env=prod")?.finish()?;
     let create = format!("cd; {}", block_text("permissions.md#give-ci-a-key")?.trim());
     screen.print_entry(Actor::Worker, &Terminal::open(&fleet.site, "root", &create)?.finish()?);
     fleet

@@ -26,6 +26,8 @@ const CHAPTERS: &[Chapter] = &[
     run_scripts,
     automate_scripts,
     add_and_revoke_keys,
+    // Far from the other logins, since one address may apply only five times a minute.
+    super::permissions::change_rules,
     install_updates,
     restart_servers,
     work_in_waves,
@@ -34,7 +36,6 @@ const CHAPTERS: &[Chapter] = &[
     install_from_a_live_system,
     install_in_four_steps,
     people::add_owners,
-    super::permissions::change_rules,
     people::require_two_owners,
     people::use_sessions,
     people::use_tokens_and_passkeys,

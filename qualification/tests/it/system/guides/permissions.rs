@@ -20,9 +20,9 @@ pub(crate) fn change_rules(_: &Lab, fleet: &mut Quickstart) {
         |name: &str, text: &str| alice.run(&format!("echo '{text}' >s.sh; luciactl orders script save {name} s.sh"));
     save("clear-cache", "echo cleared");
     save("other", "echo password");
-    alice.run("luciactl nodes label web-1 role=web --yes; luciactl nodes label web-2 role=spare --yes");
+    alice.run("luciactl nodes label web-1 cache=yes");
 
-    let mut change = block("permissions.md#change-their-rules");
+    let mut change = block("permissions.md#change-their-rules").with("role=web", "cache=yes");
     assert!(finish(change.start_next(site), &[("Type yes: ", "yes")]).contains("| echo cleared"));
     assert!(change.run(site).contains("script:clear-cache (sh, "));
     is_published("grep -q 'script:clear-cache (sh, [0-9a-f]*)  '");
@@ -31,10 +31,12 @@ pub(crate) fn change_rules(_: &Lab, fleet: &mut Quickstart) {
     alice.run(&format!("luciactl orders result {others} --wait"));
     for refused in [
         "exec web-2 --script clear-cache --yes",
+        "exec web-1 --script clear-cache --yes -- argument",
+        "cp web-1:/etc/shadow . --yes",
         "exec web-1 --script other --yes",
         "exec web-1 -c id --yes",
         "reboot web-1 --yes",
-        "nodes label web-2 role=web --yes",
+        "nodes label web-2 cache=yes",
         "orders script remove clear-cache",
         &format!("orders result {others}"),
     ] {
