@@ -47,6 +47,17 @@ fn roster_matches_its_vector() {
     assert_eq!(signed.verify(&world.bundle, &world.fleet).unwrap(), world.roster);
 }
 
+#[test]
+fn roster_with_rules_matches_its_vector() {
+    let mut world = world();
+    let until = Some(NOW.plus(std::time::Duration::from_hours(24)));
+    let ending = crate::owners::rules::AccessRule { until, ..super::rule("stack:shop", "env=prod") };
+    world.permit_victor(&[super::rule("logs,restart-service:nginx.service", "web-*"), ending]);
+    let text = include_str!("../../../tests/vectors/owners-v8/roster-rules.json");
+    assert_eq!(json::to_string(world.roster.signed()).unwrap(), text);
+    assert_eq!(read::<SignedRoster>(text).verify(&world.bundle, &world.fleet).unwrap(), world.roster);
+}
+
 /// A kind's newest vector. Older versions stay in their folders as a record.
 #[expect(clippy::disallowed_methods, reason = "a test, and the kinds name the files")]
 fn vector_of(kind: OrderKind, end: &str) -> String {

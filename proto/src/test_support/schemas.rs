@@ -140,7 +140,9 @@ schemas! {
     SignedRoster => {
         let mut schema = signed_payload_schema("The roster, signed by a worker listed in the bundle.", SIGNED_PAYLOAD_MAX);
         let about = json!("People's rules as JSON. The payload's policy has the start of their SHA-256 in a key.");
-        schema["properties"]["rules"] = with_keyword(base64(crate::base::limits::RULES_MAX), "description", about);
+        if let Some(Value::Object(properties)) = schema.get_mut("properties") {
+            properties.insert("rules".to_owned(), with_keyword(base64(crate::base::limits::RULES_MAX), "description", about));
+        }
         schema
     },
     SignedFreshness => described_subschema::<SignedPayload>(generator, "The worker time, signed by a worker listed in the bundle."),

@@ -37,6 +37,12 @@ fn private_body() -> Value {
 }
 
 #[test]
+fn body_with_every_input_matches_its_vector() {
+    let text = include_str!("../../../../tests/vectors/owners-v8/exec-inputs-body.json");
+    assert_eq!(Body::Exec(parse(&private_body()).unwrap()).to_text().unwrap(), text);
+}
+
+#[test]
 fn inputs_are_bounded_and_choose_no_other_code() {
     let variable = |name: &str, value: &str| json!({"environment": [{"name": name, "value": value}]});
     let secrets = |names: Value, size| json!({"secrets": {"names": names, "file": file(size)}});
