@@ -3,6 +3,7 @@
 use lucia_people::api::calls::PeopleCall;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::orders::{OrderId, OrderKind};
+use lucia_proto::owners::policy::Rule;
 use lucia_proto::owners::rules::AccessRule;
 use lucia_proto::test_support::{OrderWorld, rule};
 use serde_json::json;
@@ -28,9 +29,15 @@ fn scripts_results_and_logs_are_readable_only_within_rules() {
     assert_eq!(site.operator_call("POST", PeopleCall::SaveScript.path(), &saved.to_string()).status, 200);
     let script = format!("script:saved:sh:{}", Digest::of(b"uptime\n"));
     let logs = json!({"kind": "logs", "body": json!({"source": "nginx.service", "lines": 1}).to_string()}).to_string();
+    sign(&site, &world, OrderKind::Schedule);
+    let lists_schedule =
+        |person| call(&site, person, "GET", PeopleCall::StateOrders.path(), "").body.contains("weekly");
+    assert_eq!([lists_schedule(&world.alice), lists_schedule(&world.victor)], [true, false]);
     // Whether they read the order, the saved script and the log.
     for (rule, expected) in [
         (rule("exec,logs", "env=prod"), [true, false, true]),
+        (rule("exec,schedule", "env=prod"), [true, false, false]),
+        (rule("exec,schedule:weekly2", "env=test"), [false, false, false]),
         (rule(&script, "env=prod"), [true, true, false]),
         (rule("exec,logs", "env=test"), [false, false, false]),
         (rule("restart,logs:nginx.service", "*"), [false, false, true]),
@@ -48,6 +55,8 @@ fn scripts_results_and_logs_are_readable_only_within_rules() {
             page(&format!("/orders/{code}")).contains("| uptime"),
             page(&format!("/orders/{code}")).contains("\nsecret</pre>"),
         ];
+        let may_schedule = rule.to_string().contains("schedule on");
+        assert_eq!(get(PeopleCall::StateOrders.path()).contains("weekly"), may_schedule, "{rule}");
         let reads_script = [
             get(&PeopleCall::Script.path_for(&"saved")).contains(SCRIPT),
             get(PeopleCall::Scripts.path()).contains("\"saved\""),
@@ -78,7 +87,7 @@ fn drafts_and_buttons_follow_the_rules() {
         assert!(!add(OrderKind::Exec, &world.victor) && !add(OrderKind::Exec, &world.alice));
         assert!(!send("DELETE", &PeopleCall::DropDraft.path_for(&code), String::new()));
         let signature = json!(world.victor.sign(&alices)).to_string();
-        assert_eq!(send("POST", &PeopleCall::Sign.path_for(&code), signature), is_inside);
+        assert!(!send("POST", &PeopleCall::Sign.path_for(&code), signature), "it needs no second signature");
 
         let session = cookie(&open(&site, &make_link(&site, &world.victor)));
         let page = |path: &str| call_in_session(&site, &session, "GET", path, "").body;
@@ -88,5 +97,19 @@ fn drafts_and_buttons_follow_the_rules() {
             assert!(!server.contains(never), "{never}");
         }
         assert!(page("/owners").contains(&format!("restart on {nodes}, no end")));
+    }
+}
+
+#[test]
+fn second_signature_counts_only_within_rules() {
+    let (site, mut world, node) = fleet();
+    world.change_roster(|roster| roster.policy = roster.policy.clone().with_default(Rule::TwoOwners));
+    let alices = world.draft(OrderKind::Restart, |_| ());
+    let path = PeopleCall::Sign.path_for(&OrderId::from_head_json(&alices.head_json).verification_code());
+    assert_eq!(site.operator_call("POST", PeopleCall::AddDraft.path(), &json!(alices).to_string()).status, 200);
+    for (nodes, is_inside) in [("elsewhere", false), (node.node.hostname.as_str(), true)] {
+        permit(&site, &mut world, rule("restart", nodes));
+        let reply = call(&site, &world.victor, "POST", &path, &json!(world.victor.sign(&alices)).to_string());
+        assert_eq!(reply.status == 200, is_inside, "{}", reply.body);
     }
 }

@@ -64,6 +64,12 @@ impl OwnerIdentity {
         state.key.is_some()
     }
 
+    /// Makes later reads use the owner key, for a list in which a session does not get the scripts.
+    pub(crate) async fn stop_using_session(&self) {
+        let mut state = self.read_only.lock().await;
+        (state.key, state.may_start) = (None, false);
+    }
+
     pub(super) async fn send_with_owner_key(&self, call: &Call) -> Result<HttpReply, CallError> {
         // Unlock before fetching the challenge, which would expire during the prompt.
         let is_sign_in = matches!(call.row, PeopleCall::StartReadOnly | PeopleCall::MakeLink | PeopleCall::OpenWindow)

@@ -14,10 +14,12 @@ use lucia_proto::base::limits::ORDER_LIFETIME_MAX;
 use lucia_proto::base::text::{escape, parse_duration};
 use lucia_proto::node::liveness::Liveness;
 use lucia_proto::orders::{Body, Draft, OrderKind, ScheduleWaves};
-use lucia_proto::register::Register;
+use lucia_proto::register::{Authority, Register};
 
 use crate::client::OwnerIdentity;
 use crate::orders::rollout::{JobPlan, WaveOptions};
+use crate::output::print_note;
+use crate::output::text::abbreviated_list;
 use crate::problem::{Failure, USAGE, problems};
 use crate::roster::check_policy_allows;
 use crate::select::registered::find_registered;
@@ -25,6 +27,8 @@ use crate::select::{NodeChoice, Selection, SelectionError};
 use crate::session::Session;
 use crate::trust;
 use crate::trust::verified::Trust;
+
+const RULE_WARNING: Duration = Duration::from_hours(14 * 24);
 
 problems! {
     /// Why no nodes were chosen.
@@ -34,6 +38,9 @@ problems! {
         Unschedulable = "", USAGE, ["--every: a schedule cannot choose its nodes by a pattern or with !="],
             ["give those nodes a label and choose that, or name each of them"];
         NamesAndLabels = "", USAGE, ["--every: a schedule covers either named nodes or a label"], ["give those nodes the label too, or make two schedules"];
+        JoinedByToken(nodes: String) = "label_unconfirmed", USAGE,
+            ["nothing was signed: this would give files or secrets to {nodes}, which joined with a token"],
+            ["Choose the nodes by name or with --label KEY=VALUE, or check them on a terminal without --yes"];
     }
 }
 
@@ -140,6 +147,34 @@ impl<'a> JobTargets<'a> {
         }
     }
 
+    /// Call it before you encrypt anything for the nodes. Anyone who has a join token can add a node, which `--all`, a
+    /// pattern or `!=` would take whatever labels the token gives.
+    pub(crate) fn check_fit_for_secrets(&self) -> Result<(), Failure> {
+        let register = self.register()?;
+        let unnamed = self.ids().iter().filter(|id| !self.selection.typed.contains(id));
+        let joined =
+            unnamed.filter_map(|id| register.node(id)).filter(|node| matches!(node.joined_by, Authority::JoinToken(_)));
+        let names = abbreviated_list(joined.map(|node| &node.hostname), false);
+        match names.filter(|_| self.options.nodes.takes_unlabeled_nodes()) {
+            Some(names) if self.options.yes => return Err(TargetError::JoinedByToken(names).into()),
+            Some(names) => print_note(&format!("Warning: servers that joined with a token can read this: {names}.")),
+            None => {}
+        }
+        Ok(())
+    }
+
+    /// A job in CI has no other way to learn this before it fails.
+    fn warn_if_rule_ends_soon(&self, me: &OwnerIdentity, body: &Body) {
+        let Some(mut rights) = self.trust.roster.owner(me.id()).map(|person| self.trust.rights_of(person)) else {
+            return;
+        };
+        let is_allowed = rights.find_missing(body, self.ids()).is_none();
+        rights.now = rights.now.plus(RULE_WARNING);
+        if is_allowed && rights.find_missing(body, self.ids()).is_some() {
+            print_note("Warning: the rule that allows this ends within 14 days. See: luciactl account owners");
+        }
+    }
+
     pub(crate) fn schedule_waves(&self) -> Option<ScheduleWaves> {
         self.waves.to_schedule_waves()
     }
@@ -189,6 +224,7 @@ impl<'a> JobTargets<'a> {
     ) -> Result<Draft, Failure> {
         let (Self { options, lines: fleet, selection, assume_yes, .. }, register) = (self, self.register()?);
         body.included_kinds().into_iter().try_for_each(|kind| check_policy_allows(&self.trust.roster, kind))?;
+        self.warn_if_rule_ends_soon(me, body);
         let lines: BTreeMap<_, _> = fleet.iter().map(|line| (&line.node_id, line)).collect();
         let mut nodes: Vec<_> = selection.nodes.iter().cloned().collect();
         nodes.sort_by_cached_key(|node| {

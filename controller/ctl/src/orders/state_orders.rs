@@ -13,7 +13,7 @@ use lucia_proto::base::text::pluralize;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::state::DatedChange;
 use lucia_proto::orders::{Body, Draft, OrderHead, OrderId, OrderSignature, ParsedDraft, SignedOrder};
-use lucia_proto::owners::owner::{Owner, Role};
+use lucia_proto::owners::owner::{Owner, OwnerId, OwnerName, Role};
 use serde::{Deserialize, Serialize};
 
 use crate::call_error::CallError;
@@ -97,6 +97,8 @@ pub(crate) struct KnownOrder {
     pub(crate) change: Option<DatedChange>,
     /// Whether someone signed it who may. Otherwise its signer has lost the right, or the controller made it up.
     pub(crate) is_verified: bool,
+    /// Its first valid signer, if no owner is among them.
+    pub(crate) permitted_signer: Option<(OwnerId, OwnerName)>,
     /// According to the controller; `None` for this computer's own copy.
     pub(crate) state: Option<DraftState>,
 }
@@ -108,14 +110,20 @@ impl KnownOrder {
         // A permitted person's order must not pass for one about other nodes. A rule that has ended since still vouches.
         let is_within_rules = |person: &Owner| {
             let nodes = head.nodes.iter().filter(|id| trust.register().ok().is_none_or(|all| all.member(id).is_some()));
-            person.role == Role::Owner
-                || Rights { now: head.issued_at, ..trust.rights_of(person) }.find_missing(read.body(), nodes).is_none()
+            Rights { now: head.issued_at, ..trust.rights_of(person) }.find_missing(read.body(), nodes).is_none()
         };
-        let is_verified = order.signatures.iter().any(|one| {
-            order.check_signature(one, head.kind, &trust.roster).is_ok()
-                && trust.roster.owner(&one.owner).is_some_and(is_within_rules)
-        });
-        Some(Self { id: order.id(), head, body: read.body().clone(), change: read.dated_change(), is_verified, state })
+        let valid = order.signatures.iter().filter(|one| order.check_signature(one, head.kind, &trust.roster).is_ok());
+        let signers = valid.filter_map(|one| trust.roster.owner(&one.owner)).filter(|person| is_within_rules(person));
+        let signer = signers.min_by_key(|person| person.role != Role::Owner);
+        let permitted_signer = signer.filter(|it| it.role != Role::Owner).map(|it| (it.id.clone(), it.name.clone()));
+        let (id, body, change, is_verified) = (order.id(), read.body().clone(), read.dated_change(), signer.is_some());
+        Some(Self { id, head, body, change, is_verified, permitted_signer, state })
+    }
+
+    /// Returns who signed it, if that is neither an owner nor `me`. Their order must not choose what a signature with more
+    /// rights covers.
+    pub(crate) fn colleague(&self, me: &OwnerId) -> Option<&OwnerName> {
+        self.permitted_signer.as_ref().filter(|(id, _)| id != me).map(|(_, name)| name)
     }
 
     pub(crate) fn from_listed(listed: StateOrder, trust: &Trust) -> Option<Self> {

@@ -8,6 +8,7 @@ use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::{Body, OrderFile, StackAction};
+use lucia_proto::owners::owner::OwnerId;
 use lucia_proto::pki::key::VerificationCode;
 use lucia_proto::stacks::names::StackName;
 
@@ -29,6 +30,8 @@ struct IssuedStackOrder {
     nodes: Vec<NodeId>,
     action: StackAction,
     is_verified: bool,
+    /// Its signer, unless an owner has signed it.
+    permitted_signer: Option<OwnerId>,
     /// It is a wave that the controller says it has withheld.
     is_withheld: bool,
     /// It still lacks a signature.
@@ -54,13 +57,14 @@ impl StackHistory {
         // An order can be known twice, and this computer's copy has no state.
         let in_state = |state| known.iter().filter(|order| order.state == Some(state)).map(|order| order.id).collect();
         let [drafts, withheld]: [BTreeSet<_>; 2] = [DraftState::Drafted, DraftState::Stopped].map(in_state);
-        let of_stack = |KnownOrder { id, head, body, is_verified, .. }| match body {
+        let of_stack = |KnownOrder { id, head, body, is_verified, permitted_signer, .. }| match body {
             Body::Stack(order) if order.name == *name => Some(IssuedStackOrder {
                 code: id.verification_code(),
                 date: head.issued_at,
                 nodes: head.nodes,
                 action: order.action,
                 is_verified,
+                permitted_signer: permitted_signer.map(|(id, _)| id),
                 is_withheld: withheld.contains(&id),
                 is_draft: drafts.contains(&id),
             }),
@@ -74,11 +78,17 @@ impl StackHistory {
 
     /// Returns the nodes that the stack was deployed to, and not removed from since.
     pub(crate) fn nodes(&self) -> BTreeSet<NodeId> {
+        self.nodes_added_by(|_| true)
+    }
+
+    fn nodes_added_by(&self, may_add: impl Fn(&IssuedStackOrder) -> bool) -> BTreeSet<NodeId> {
         let mut nodes = BTreeSet::new();
         for order in self.signed.iter().rev().filter(|order| order.is_verified) {
             match order.action {
                 // The controller forgets old deploys, so a rollback counts too.
-                StackAction::Deploy(_) | StackAction::Rollback { .. } | StackAction::RollbackTo(_) => {
+                StackAction::Deploy(_) | StackAction::Rollback { .. } | StackAction::RollbackTo(_)
+                    if may_add(order) =>
+                {
                     nodes.extend(order.nodes.iter().cloned())
                 }
                 StackAction::Remove if !order.is_withheld => nodes.retain(|node| !order.nodes.contains(node)),
@@ -86,6 +96,12 @@ impl StackHistory {
             }
         }
         nodes
+    }
+
+    /// Returns those of [`Self::nodes`] that get the files of `me` by default. A permitted person is root on their nodes, and
+    /// must not get another's secrets by deploying a stack of the same name there.
+    pub(crate) fn nodes_for_files(&self, me: &OwnerId) -> BTreeSet<NodeId> {
+        self.nodes_added_by(|order| order.permitted_signer.as_ref().is_none_or(|signer| signer == me))
     }
 
     /// Returns the last deploy that a current owner has signed for each of `nodes`, or else the last for any node.
@@ -165,7 +181,7 @@ mod tests {
                 deploy.sha256 = archive(second);
             }
             let (id, head) = (OrderId::from_head_json(&draft.head_json), read.head().clone());
-            KnownOrder { id, head, body: Body::Stack(stack), change: None, is_verified, state }
+            KnownOrder { id, head, body: Body::Stack(stack), change: None, is_verified, permitted_signer: None, state }
         };
         let known = || {
             vec![
@@ -181,6 +197,12 @@ mod tests {
         };
         let history = StackHistory::new(&"shop".parse().unwrap(), known());
         assert_eq!(history.nodes(), [node(1), node(3)].into());
+        let (victor, mut with_victor) = (world.victor.id.clone(), known());
+        let permitted_signer = Some((victor.clone(), "victor".parse().unwrap()));
+        with_victor.push(KnownOrder { permitted_signer, ..order(8, 4, None, true, None) });
+        let with_victor = StackHistory::new(&history.name, with_victor);
+        assert_eq!(with_victor.nodes_for_files(&world.alice.id), history.nodes());
+        assert_eq!(with_victor.nodes_for_files(&victor), [node(1), node(3), node(4)].into());
         let changed = |second, number| (UnixTime::from_secs(second), BTreeSet::from([node(number)]));
         assert_eq!(history.last_changes(&[node(1), node(4)].into()), Some([changed(1, 1)].into()));
         assert_eq!(history.last_changes(&[node(1), node(3)].into()), Some([changed(1, 1), changed(7, 3)].into()));

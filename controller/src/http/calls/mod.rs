@@ -174,7 +174,7 @@ async fn dispatch_people_call(
         PeopleCall::JoinTokens => json_ok::<on::JoinTokens>(owners::list_join_tokens(state).await),
         PeopleCall::Drafts => json_ok::<on::Drafts>(orders::list_drafts(state, request).await),
         PeopleCall::States => json_ok::<on::States>(orders::list_states(state, request).await),
-        PeopleCall::StateOrders => json_ok::<on::StateOrders>(orders::list_state_orders(state).await),
+        PeopleCall::StateOrders => json_ok::<on::StateOrders>(orders::list_state_orders(state, request).await),
         PeopleCall::AddDraft => json_ok::<on::AddDraft>(orders::add_draft(state, request).await),
         PeopleCall::MakeDraft => json_ok::<on::MakeDraft>(orders::create_draft_from_form(state, request).await),
         PeopleCall::Draft => json_ok::<on::Draft>(orders::get_draft(state, request).await),

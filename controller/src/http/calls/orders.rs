@@ -22,8 +22,29 @@ pub(super) async fn list_drafts(state: &AppState, request: &CheckedCall<'_>) -> 
     run_blocking(state, move |parts| parts.orders.list_drafts(after.as_ref())).await
 }
 
-pub(super) async fn list_state_orders(state: &AppState) -> Result<StateOrdersView, Refusal> {
-    run_blocking(state, |parts| Ok(parts.orders.state_orders())).await
+/// Leaves out the schedules whose script the caller may not read.
+pub(super) async fn list_state_orders(state: &AppState, request: &CheckedCall<'_>) -> Result<StateOrdersView, Refusal> {
+    let may_read = draft_reader(state, request);
+    run_blocking(state, move |parts| {
+        let mut view = parts.orders.state_orders();
+        view.orders.retain(|listed| may_read(&listed.order));
+        Ok(view)
+    })
+    .await
+}
+
+/// Returns a test of whether the caller may read an order, which may have a script.
+fn draft_reader(state: &AppState, request: &CheckedCall<'_>) -> impl Fn(&DraftView) -> bool + use<> {
+    let reads_all = may_read_scripts(state, request);
+    let rights = super::rights::of_caller(state, request)
+        .filter(|_| !matches!(request.caller, Caller::ReadOnly(_, ReadScope::Fleet)));
+    move |view| {
+        reads_all
+            || view.draft.parse().is_ok_and(|read| {
+                !is_body_owner_only(read.body())
+                    || rights.as_ref().is_some_and(|it| it.find_missing(read.body(), &read.head().nodes).is_none())
+            })
+    }
 }
 
 pub(super) async fn list_states(state: &AppState, request: &CheckedCall<'_>) -> Result<StatesView, Refusal> {
@@ -45,13 +66,7 @@ pub(super) async fn create_draft_from_form(state: &AppState, request: &CheckedCa
 pub(super) async fn get_draft(state: &AppState, request: &CheckedCall<'_>) -> Result<DraftView, Refusal> {
     let code = request.path_code()?.clone();
     let view = run_blocking(state, move |parts| parts.orders.get_draft(&code)).await?;
-    let rights = super::rights::of_caller(state, request)
-        .filter(|_| !matches!(request.caller, Caller::ReadOnly(_, ReadScope::Fleet)));
-    let is_open = view.draft.parse().is_ok_and(|read| {
-        !is_body_owner_only(read.body())
-            || rights.is_some_and(|rights| rights.find_missing(read.body(), &read.head().nodes).is_none())
-    });
-    if is_open || may_read_scripts(state, request) {
+    if draft_reader(state, request)(&view) {
         return Ok(view);
     }
     Err(Refusal::new(

@@ -595,6 +595,7 @@ impl Orders {
             let signer_id = signature.owner.clone();
             let mut next = verify_and_add_signature(existing, signature, &roster, now)?;
             self.require_within_rules(&signer_id, &next)?;
+            Self::require_signature_needed(&signer_id, existing, &roster)?;
             self.require_files(&next)?;
             let was_signed = existing.row.signed_at.is_some();
             let (answer, is_new) = (draft_view(&next), !was_signed && next.row.signed_at.is_some());

@@ -4,7 +4,9 @@ use lucia_people::rights::Rights;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::orders::OrderCode;
-use lucia_proto::owners::owner::OwnerId;
+use lucia_proto::owners::owner::{OwnerId, Role};
+use lucia_proto::owners::policy::Rule;
+use lucia_proto::owners::roster::VerifiedRoster;
 use lucia_proto::pki::key::VerificationCode;
 
 use super::Orders;
@@ -28,6 +30,20 @@ impl Orders {
         let (code, signer, place) = (OrderCode::NotPermitted, &rights.person.name, name.unwrap_or_default());
         let message = format!("{}: {signer} has no rule that allows {missing}{place}; {}.", code.as_str(), code.hint());
         Err(Refusal::new(Code::OrderRefused, message))
+    }
+
+    /// An order ends when any of its signers loses the right, so a permitted person may add a signature only where one is
+    /// missing.
+    pub(super) fn require_signature_needed(
+        person: &OwnerId,
+        entry: &TrackedOrder,
+        roster: &VerifiedRoster,
+    ) -> Result<(), Refusal> {
+        let is_needed = *person == entry.head.owner
+            || roster.owner(person).is_none_or(|person| person.role == Role::Owner)
+            || entry.body.rule_under(roster.policy()) == Rule::TwoOwners
+            || entry.outcomes().iter().any(|outcome| outcome.refused == Some(OrderCode::SecondOwnerNeeded));
+        if is_needed { Ok(()) } else { Err(Refusal::new(Code::RoleRequired, "This order needs no second signature.")) }
     }
 
     /// Returns whether a person could have given an order: on `node`, or else on all its nodes.

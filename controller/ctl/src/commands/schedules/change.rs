@@ -9,6 +9,7 @@ use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::ORDER_NODES_MAX;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::{Body, Draft, OrderKind, Schedule, ScheduleOrder, SchedulePlan, ScheduleStop};
+use lucia_proto::owners::owner::OwnerName;
 use lucia_proto::owners::schedules::ScheduleName;
 use lucia_proto::pki::key::Base64PublicKey;
 use lucia_proto::register::{Register, RegisteredNode};
@@ -28,9 +29,12 @@ problems! {
     /// Why nothing was signed.
     pub(super) enum ChangeError {
         Unknown(name: ScheduleName) = "not_found", NOT_FOUND, ["there is no schedule {name}"], ["see luciactl schedules"];
-        Lost(name: ScheduleName) = "not_found", FAILED, ["the worker has a schedule {name}, but the controller does not have its order"],
+        Lost(name: ScheduleName) = "not_found", FAILED, ["the worker has a schedule {name}, but the controller does not have its order, or your rules do not let you read it"],
             ["give its command again, with --every and --name"];
         Unverified(name: ScheduleName) = "owner_unknown", USAGE, ["no current owner has signed the schedule {name}"],
+            ["run this on a terminal without --yes, and read it"];
+        OfColleague(name: ScheduleName, signer: OwnerName) = "owner_unknown", USAGE,
+            ["{signer} signed the schedule {name} within their rules, which would not limit your signature"],
             ["run this on a terminal without --yes, and read it"];
         NoNodes(name: ScheduleName) = "not_found", NOT_FOUND, ["the schedule {name} covers no node of the fleet"],
             ["give its command again for other nodes, or run luciactl schedules cancel {name}"];
@@ -70,25 +74,30 @@ async fn fetch_current(
 ) -> Result<CurrentSchedule, Failure> {
     let trust = trust::fetch_confirmed(&session.client, me).await?;
     let recorded = trust.schedules().and_then(|all| all.get(name)).ok_or_else(|| ChangeError::Unknown(name.clone()))?;
+    me.stop_using_session().await;
     let known = state_orders::fetch_and_resend(&session.client, me).await?;
     let mut current =
         Vec::from_iter(schedules_named(&known, name).filter(|(schedule, _)| schedule.version() == recorded.version));
     // The version does not cover the nodes, so only a signature vouches for those.
     let is_verified = current.iter().any(|(_, order)| order.is_verified);
     current.retain(|(_, order)| order.is_verified == is_verified);
+    let colleague = current.iter().find_map(|(_, order)| order.colleague(me.id())).cloned();
     let schedules = Vec::from_iter(current.into_iter().map(|(schedule, _)| schedule));
     let plan = schedules.first().ok_or_else(|| ChangeError::Lost(name.clone()))?.plan.clone();
-    if assume_yes && !is_verified {
-        return Err(ChangeError::Unverified(name.clone()).into());
-    }
+    let warning = match (is_verified, colleague) {
+        (true, None) => String::new(),
+        (true, Some(signer)) if assume_yes => return Err(ChangeError::OfColleague(name.clone(), signer).into()),
+        (true, Some(signer)) => format!(
+            "WARNING: {signer} signed this within their rules, which do not limit your signature. Read its job and its nodes."
+        ),
+        (false, _) if assume_yes => return Err(ChangeError::Unverified(name.clone()).into()),
+        (false, _) => {
+            "WARNING: no current owner has signed this. Read its job and its nodes as if they were new.".to_owned()
+        }
+    };
     let nodes: BTreeSet<_> = covered_nodes(&schedules, trust.register()?).collect();
     nodes.first().ok_or_else(|| ChangeError::NoNodes(name.clone()))?;
-    let warning = if is_verified {
-        ""
-    } else {
-        "WARNING: no current owner has signed this. Read its job and its nodes as if they were new."
-    };
-    Ok(CurrentSchedule { plan, nodes, is_paused: recorded.paused, warning: warning.to_owned() })
+    Ok(CurrentSchedule { plan, nodes, is_paused: recorded.paused, warning })
 }
 
 /// Returns the job for the owners of today, since a removed one must not read what Compose prints.
@@ -166,6 +175,7 @@ pub(super) async fn stop(
 ) -> Result<(), Failure> {
     let (client, me) = (&session.client, session.require_owner("stopping a schedule")?);
     let now = worker_time::date_order(client, me, true).await?;
+    me.stop_using_session().await;
     let (trust, known) = (trust::fetch(client, me).await?, state_orders::fetch_and_resend(client, me).await?);
     let schedules = Vec::from_iter(schedules_named(&known, &name).map(|(schedule, _)| schedule));
     // After a restore of the worker, only the controller may still list it.

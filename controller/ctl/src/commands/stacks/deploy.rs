@@ -13,7 +13,6 @@ use lucia_proto::base::names::Hostname;
 use lucia_proto::base::text::escape;
 use lucia_proto::orders::{Draft, OrderKind, StackAction, StackDeploy, short_revision_id};
 use lucia_proto::pki::envelope::{EnvelopeError, has_recipients};
-use lucia_proto::register::{Authority, Register};
 use lucia_proto::stacks::archive::pack;
 use lucia_proto::stacks::files::StackFiles;
 use lucia_proto::stacks::names::{BadStackPath, StackName, StackPath};
@@ -55,7 +54,7 @@ problems! {
     enum DeployError {
         InvalidName(path: PathBuf) = "", USAGE, ["the name of {} is not a stack name", display_path(path)],
             ["choose one with --name, of a-z, 0-9, _ and -"];
-        NoNodes(name: StackName) = "", USAGE, ["stack {name} is not on any node yet"], ["choose its nodes with --node, --label or --all"];
+        NoNodes(name: StackName) = "", USAGE, ["neither you nor an owner has deployed stack {name} to any node"], ["choose its nodes with --node, --label or --all"];
         UnusedSecret(path: StackPath) = "not_found", NOT_FOUND, ["--secret {path} matches no file of the stack"],
             ["give its path inside the stack's directory"];
         EnvFileForgotten(last: String, own: PathBuf) = "", USAGE,
@@ -70,9 +69,6 @@ problems! {
         Encrypt(why: EnvelopeError) = "stack_invalid", FAILED, ["{why}"];
         NoDocker(nodes: String) = "runtime_missing", FAILED, ["Docker is not installed on {nodes}."],
             ["Install it, and then deploy again: luciactl stack install-runtime {nodes}"];
-        JoinedByToken(nodes: String) = "label_unconfirmed", USAGE,
-            ["nothing was signed: --all would give this stack's files to {nodes}, which joined with a token"],
-            ["Choose the nodes by name or by label, or check them on a terminal without --yes"];
     }
 }
 
@@ -217,8 +213,14 @@ impl<'a> ShownDeploy<'a> {
         let (client, name) = (&session.client, args.stack_name()?);
         trust::require_signing_permission(client, me, &[OrderKind::Stack]).await?;
         let history = StackHistory::new(&name, state_orders::fetch_and_resend(client, me).await?);
-        let known = history.nodes();
-        let targets = JobTargets::choose_with_defaults(session, me, &args.options, OrderKind::Stack, &known).await?;
+        let (known, defaults) = (history.nodes(), history.nodes_for_files(me.id()));
+        let targets = JobTargets::choose_with_defaults(session, me, &args.options, OrderKind::Stack, &defaults).await?;
+        let others = targets.join_names(&(&known - &defaults));
+        if args.options.nodes.is_empty() && !others.is_empty() {
+            print_note(&format!(
+                "Warning: this leaves out {others}, because no owner has deployed stack {name} there. Choose them to give them these files."
+            ));
+        }
         if targets.count() == 0 {
             return Err(DeployError::NoNodes(name).into());
         }
@@ -264,16 +266,7 @@ impl<'a> ShownDeploy<'a> {
     }
 
     async fn submit(&self, session: &Session, me: &OwnerIdentity) -> Result<Draft, Failure> {
-        let options = &self.args.options;
-        if options.nodes.takes_unlabeled_nodes() {
-            match names_joined_by_token(self.targets.register()?, self.targets.ids()) {
-                Some(names) if options.yes => return Err(DeployError::JoinedByToken(names).into()),
-                Some(names) => {
-                    print_note(&format!("Warning: servers that joined with a token get the files: {names}."))
-                }
-                None => {}
-            }
-        }
+        self.targets.check_fit_for_secrets()?;
         require_docker(&self.hosts)?;
         self.encrypt_and_sign(session, me, StackAction::Deploy).await
     }
@@ -340,15 +333,6 @@ fn warn_about_other_revisions(name: &StackName, base: &FetchedRevision, hosts: &
             base.id
         ));
     }
-}
-
-/// Anyone who has a join token can add a node, and `--all` would take it whatever labels the token gives.
-fn names_joined_by_token(register: &Register, nodes: &BTreeSet<NodeId>) -> Option<String> {
-    let joined = nodes
-        .iter()
-        .filter_map(|id| register.node(id))
-        .filter(|node| matches!(node.joined_by, Authority::JoinToken(_)));
-    abbreviated_list(joined.map(|node| &node.hostname), false)
 }
 
 /// A node tries each order only once, so it must have Docker before it gets this one.
