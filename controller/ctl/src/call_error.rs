@@ -92,10 +92,10 @@ fn refusal_hint(code: Code) -> &'static str {
     match code {
         Code::ActorRequired => {
             "This key is not in the roster. Run your luciactl login command again: it applies for approval, or says how \
-             to replace a key that was removed."
+             to replace a key that was removed. A key that was just approved or created needs a few seconds."
         }
         Code::RoleRequired => {
-            "Ask an owner (see luciactl account owners), or ask the worker's administrator to make you one."
+            "Ask an owner to do this, or to allow it. luciactl account owners lists the owners, and what others may do."
         }
         Code::TooManyRequests => "The controller has limited this caller for a minute. Run fewer commands at once.",
         Code::NoRoster => "Approve the first owner on the worker's host: lucia-enrollment-worker owner pending.",

@@ -13,7 +13,7 @@ use lucia_proto::owners::owner::Owner;
 use lucia_proto::owners::owner::{OwnerName, Role};
 use lucia_proto::owners::rules::RuleSubject;
 use lucia_proto::pki::envelope::Recipient;
-use lucia_proto::pki::key::PrivateKey;
+use lucia_proto::pki::key::{Base64PublicKey, PrivateKey};
 use lucia_proto::stacks::names::StackName;
 use serde::{Deserialize, Serialize};
 
@@ -90,6 +90,11 @@ pub(crate) struct Readers {
 }
 
 impl Readers {
+    /// Returns their keys, as an order lists them.
+    pub(crate) fn public_keys<List: FromIterator<Base64PublicKey>>(&self) -> List {
+        self.all.iter().map(|reader| Base64PublicKey(reader.key().clone())).collect()
+    }
+
     /// Fetches and verifies the owners' keys. Shares this login's if it is missing, as after an upgrade or a restore.
     pub(crate) async fn fetch(client: &Client, me: &OwnerIdentity) -> Result<Self, Failure> {
         Self::fetch_with(client, me, |_| false).await

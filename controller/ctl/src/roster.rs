@@ -57,8 +57,8 @@ problems! {
             ["Run your luciactl login command again, or use another context (see \
                  luciactl account context list)"];
         Viewer(name: OwnerName) = "role_required", REFUSED,
-            ["nothing was done: {name} is a viewer, and only owners can sign orders."],
-            ["Ask an owner (see luciactl account owners), or ask the worker's administrator to make you one"];
+            ["nothing was done: {name} is a viewer, and cannot sign orders."],
+            ["Ask an owner to do this, or to allow it; see luciactl account owners"];
         OwnersOnly(kind: OrderKind) = "role_required", REFUSED,
             ["nothing was done: only owners can sign {} orders", kind.as_str()], ["ask an owner; see luciactl account owners"];
         NotPermitted(name: OwnerName, missing: String, rules: String) = "not_permitted", REFUSED,

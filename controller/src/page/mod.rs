@@ -148,6 +148,11 @@ impl PageContext {
             })
     }
 
+    /// A rule for one script does not allow it.
+    fn may_stop_scripts(&self) -> bool {
+        self.allows(OrderKind::ExecStop.as_str(), RuleSubject::Every, None)
+    }
+
     fn may_do_anything_on(&self, node: &NodeId) -> bool {
         self.user_is_owner() || self.rights.as_ref().is_some_and(|rights| rights.has_rule_for(node))
     }

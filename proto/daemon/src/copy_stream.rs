@@ -85,7 +85,7 @@ impl CopyPacker {
         Ok(OrderFile { sha256: hasher.finish(), size })
     }
 
-    /// Returns at most `max` bytes from `offset`, which must be at least [`PIECE_MIN`]. Only the end is empty.
+    /// Returns at most `max` bytes from `offset`. `max` must be at least [`PIECE_MIN`]. Only the end is empty.
     ///
     /// # Errors
     /// If a file cannot be read, or is not as it was when that part was last read.

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
 /// Lets people and secret scanners recognize it.
-const PREFIX: &str = "lucia_key1_";
+pub const PREFIX: &str = "lucia_key1_";
 /// Its length as text. It has about 2 kB.
 pub const KEY_SECRET_MAX: usize = 16 * 1024;
 

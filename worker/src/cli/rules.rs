@@ -1,6 +1,7 @@
 //! `owner allow`, `owner withdraw` and `owner create-key`: what people who are not owners may do.
 
 use std::fmt::Write as _;
+use std::io::{self, Write as _};
 use std::path::Path;
 use std::time::Duration;
 
@@ -274,6 +275,11 @@ pub(super) fn create_key(config: &Config, name: OwnerName, rule: AccessRule, url
         )?;
         Ok(notes + "Store the key as the secret LUCIACTL_KEY. It is shown only once.\n")
     })?;
-    let _ = std::io::Write::write_all(&mut std::io::stderr(), notes.as_bytes());
-    Ok(format!("{}\n", *line))
+    writeln!(io::stdout(), "{}", *line).map_err(|error| {
+        Exit::failed(format!(
+            "cannot write the key: {error}. Before you try again, run: lucia-enrollment-worker owner remove {name}"
+        ))
+    })?;
+    let _ = io::stderr().write_all(notes.as_bytes());
+    Ok(String::new())
 }

@@ -20,7 +20,7 @@ use lucia_proto::orders::{
     BadNodePath, Body, CopyFrom, CopyTo, Draft, FileMode, FileOwner, NodePath, OrderKind, ServiceName,
 };
 use lucia_proto::pki::envelope::EnvelopeError;
-use lucia_proto::pki::key::{Base64PublicKey, VerificationCode};
+use lucia_proto::pki::key::VerificationCode;
 use serde::Serialize;
 
 use super::jobs::{parse_service, watch_job};
@@ -39,6 +39,7 @@ use crate::output::text::abbreviated_list;
 use crate::output::{print_note, write_stderr};
 use crate::problem::{FAILED, Failure, JOB_PENDING, USAGE, problems};
 use crate::release::LocalFile;
+use crate::select::prefix::IdPrefix;
 use crate::select::registered::fetch_rows;
 use crate::session::{Invocation, Session};
 use crate::trust;
@@ -94,16 +95,16 @@ pub(crate) struct CopyArgs {
     /// First show how the contents and modes differ on each node. That signs a copy from the nodes, without a question.
     #[arg(long)]
     diff: bool,
-    /// Fetch the files of a copy from nodes that was signed earlier.
+    /// Fetch the files of a copy from nodes that was signed earlier, into a directory for each node.
     #[arg(long, value_name = "CODE", conflicts_with_all = ["node", "label", "all", "no_wait"])]
-    order: Option<VerificationCode>,
+    order: Option<IdPrefix>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 enum CopyRequest {
     To(PathBuf, NodePath),
     From(NodePath, PathBuf),
-    Signed(VerificationCode, PathBuf),
+    Signed(IdPrefix, PathBuf),
 }
 
 /// Splits `NODES:PATH`. As in scp, a slash before the colon makes it a path on this computer.
@@ -182,13 +183,14 @@ pub(super) async fn copy_files(invocation: &Invocation, mut args: CopyArgs) -> R
             }
         }
         CopyRequest::Signed(code, target) => {
+            let code = sign::resolve_order_code(&session.client, &code, false).await?;
             let view: DraftView = session.client.call(PeopleCall::Draft, &code).await?;
-            let read = sign::parse_and_check_draft(&view.draft, &code, &me.fleet_digest())?;
+            sign::parse_and_check_draft(&view.draft, &code, &me.fleet_digest())?;
             // Its path names a file on this computer.
             if !sign::is_signed_with_an_owner_key(&view, &trust::fetch(&session.client, me).await?.roster) {
                 return Err(CopyCommandError::NotAFetch(code).into());
             }
-            save_all(session, me, &view.draft, &FetchTarget::new(target, read.head().nodes.len() > 1)?).await
+            save_all(session, me, &view.draft, &FetchTarget::new(target, true)?).await
         }
     }
 }
@@ -202,6 +204,7 @@ async fn send(
 ) -> Result<Draft, Failure> {
     let (client, manifest) = (&session.client, local::list(source)?);
     let targets = JobTargets::choose(session, me, &args.options, OrderKind::CopyTo).await?;
+    targets.check_fit_for_secrets()?;
     let hosts: Vec<NodeStacks> = fetch_rows(client, targets.register()?, targets.ids()).await?;
     let mut recipients = check_keys(targets.register()?, targets.ids(), &hosts).map_err(CopyCommandError::Keys)?;
     recipients.extend(Readers::fetch_for(client, me, OrderKind::CopyTo, None, targets.ids()).await?.all);
@@ -265,12 +268,8 @@ async fn order_fetch(
     if targets.count() > ORDER_NODES_MAX {
         return Err(CopyCommandError::TooMany.into());
     }
-    let readers = Readers::fetch_for(&session.client, me, OrderKind::CopyFrom, None, targets.ids())
-        .await?
-        .all
-        .iter()
-        .map(|reader| Base64PublicKey(reader.key().clone()))
-        .collect();
+    let readers =
+        Readers::fetch_for(&session.client, me, OrderKind::CopyFrom, None, targets.ids()).await?.public_keys();
     let id = Nonce::from_bytes(&*random::bytes().map_err(OwnerKeyError::from)?);
     targets.submit(session, me, &Body::CopyFrom(CopyFrom { path, preview, readers, id }), "", &Default::default()).await
 }

@@ -23,6 +23,7 @@ use lucia_proto::orders::{
     Body, Draft, Exec, ExecStop, Interpreter, OrderBody as _, OrderCode, OrderId, OrderKind, Restart, RestartService,
     SCRIPT_INPUTS, ServiceName, parse_script_seconds, script_text,
 };
+use lucia_proto::owners::rules::RuleSubject;
 use lucia_proto::owners::schedules::ScheduleName;
 use lucia_proto::pki::key::VerificationCode;
 use serde::Serialize;
@@ -50,7 +51,7 @@ problems! {
     enum JobOrderError {
         User(why: BadAccountName) = "", USAGE, ["invalid --user: expected {why}"];
         Incomplete = "", USAGE, ["exec needs nodes and one script"],
-            ["Name the nodes, as in web-1,web-2, or use --label or --all. Then give a file, -c 'COMMAND' in quotes, or --script NAME."];
+            ["Name the nodes, as in web-1,web-2, or use --label or --all; next to --label, names need --node. Then give a file, -c 'COMMAND' in quotes, or --script NAME."];
         RawNeedsOne = "", USAGE, ["--raw writes the output of a single node"], ["name one node, or use --whole"];
         NoScriptFile(file: String) = "not_found", NOT_FOUND, ["there is no script file \"{}\" on this computer", escape(file)],
             ["to run a command on the nodes, give it with -c"];
@@ -367,7 +368,12 @@ async fn watch_job_in_form(session: &Session, draft: &Draft, no_wait: bool, form
     if is_kind(OrderKind::UpdateAgent) {
         print_note("Each node tries the new agent for 3 to 10 minutes, and needs the controller meanwhile.");
     }
-    let stop = is_kind(OrderKind::Exec).then(|| format!(" To stop the script: luciactl orders stop {code}"));
+    let may_stop = is_kind(OrderKind::Exec)
+        && session.client.identity().and_then(|me| Some((me.trust()?, me.id()))).is_none_or(|(trust, id)| {
+            let rights = trust.roster.owner(id).map(|person| trust.rights_of(person));
+            rights.is_none_or(|rights| rights.may_sign(OrderKind::ExecStop, RuleSubject::Every, None))
+        });
+    let stop = may_stop.then(|| format!(" To stop the script: luciactl orders stop {code}"));
     print_note(&format!("Ctrl-C only stops watching.{}\n", stop.unwrap_or_default()));
     JobFollower::new(session, code, WaitMode::Reachable).with_output_form(form).follow_and_report(&[]).await
 }

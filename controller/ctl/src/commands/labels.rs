@@ -219,7 +219,6 @@ async fn apply(
     Ok(Some(trust::wait_for_register(client, WORKER_WAIT, is_done).await.ok_or(LabelError::Pending)?))
 }
 
-/// `name` tells several nodes apart.
 #[derive(serde::Serialize)]
 struct NodeLabels {
     hostname: Hostname,
@@ -231,7 +230,7 @@ fn print_labels(session: &Session, choice: &NodeChoice, nodes: &[NodeLabels]) ->
     let line = |labels: &Labels| if labels.is_empty() { "No labels.\n".to_owned() } else { format!("{labels}\n") };
     match nodes {
         [node] if choice.single_name().is_some() => session.out.print(&node.labels, || line(&node.labels)),
-        nodes => session.out.print(&BTreeMap::from([("nodes", nodes)]), || {
+        nodes => session.out.print(&crate::output::as_list("nodes", nodes), || {
             nodes.iter().map(|node| format!("{}: {}", node.hostname, line(&node.labels))).collect()
         }),
     }

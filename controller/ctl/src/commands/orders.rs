@@ -246,7 +246,7 @@ fn put_first_waves_last(drafts: &mut [DraftLine]) {
     drafts.sort_by_key(|line| std::cmp::Reverse(line.wave.as_ref().map_or(1, |wave| wave.number)));
 }
 
-/// Does what `sign CODE` does, except that to decline is no error.
+/// Does what `sign CODE` does, except that it is no error to decline, or to lack the right.
 async fn offer_draft(
     session: &Session,
     me: &OwnerIdentity,
@@ -262,6 +262,10 @@ async fn offer_draft(
                 || matches!(failure.downcast_ref(), Some(FingerprintError::Malformed)) =>
         {
             print_note(&format!("Skipped {code}."));
+            Ok(())
+        }
+        Err(failure) if ["not_permitted", Code::RoleRequired.as_str()].contains(&failure.code()) => {
+            print_note(&format!("Skipped {code}: your rules do not allow it."));
             Ok(())
         }
         result => result,

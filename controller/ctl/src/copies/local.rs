@@ -1,7 +1,7 @@
 //! The files of a copy on this computer.
 
 use std::fs::{self, DirBuilder, File, Metadata};
-use std::io::{self, Write as _};
+use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
@@ -32,6 +32,10 @@ pub(crate) fn list(top: &Path) -> Result<CopyManifest, CopyError> {
             return Err(CopyError::Irregular(path.to_owned()));
         }
         let size = metadata.is_file().then_some(metadata.len());
+        // As in /proc. It would arrive empty.
+        if size == Some(0) && File::open(path).and_then(|mut file| file.read(&mut [0])).is_ok_and(|count| count > 0) {
+            return Err(CopyError::Irregular(path.to_owned()));
+        }
         Ok(CopyEntry { path: name.flatten(), mode: metadata.mode() & 0o777, size, sha256: None })
     };
     if matches!(top.try_exists(), Ok(false)) {

@@ -4,7 +4,7 @@
 
 use std::path::Path;
 
-use lucia_people::key_secret::{BadKeySecret, KEY_SECRET_MAX, KeySecret};
+use lucia_people::key_secret::{BadKeySecret, KEY_SECRET_MAX, KeySecret, PREFIX};
 use zeroize::Zeroizing;
 
 use crate::files::{self, FileError};
@@ -16,6 +16,7 @@ problems! {
     /// Why the key cannot be used.
     pub(crate) enum KeySecretError {
         File(error: FileError) = error.code(), CONFIG, ["cannot use the key: {error}"], ["{}", error.hint()];
+        AsPath = "key_invalid", CONFIG, ["--key-file takes the name of a file, but got the key itself"], ["put the key into {VARIABLE} instead"];
         Empty = "key_invalid", CONFIG, ["{VARIABLE} is set, but empty"], ["check that this job gets the secret, or unset the variable"];
         Invalid(place: String) = "key_invalid", CONFIG, ["{place} is not a key: {BadKeySecret}"],
             ["copy all that lucia-enrollment-worker owner create-key printed"];
@@ -37,6 +38,7 @@ impl Eq for LoadedSecret {}
 /// Reads the key from `file`, or else from the environment.
 pub(crate) fn read(file: Option<&Path>) -> Result<Option<KeySecret>, KeySecretError> {
     let (place, text) = match (file, std::env::var_os(VARIABLE)) {
+        (Some(file), _) if file.to_string_lossy().contains(PREFIX) => return Err(KeySecretError::AsPath),
         (Some(file), _) => {
             (files::display_path(file), files::read_secret(file, KEY_SECRET_MAX).map_err(KeySecretError::File)?)
         }

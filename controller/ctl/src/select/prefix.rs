@@ -23,7 +23,7 @@ problems! {
 }
 
 /// The first hex digits of an id or code, in lower case and without hyphens.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct IdPrefix(String);
 
 impl FromStr for IdPrefix {

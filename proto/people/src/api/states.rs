@@ -168,7 +168,7 @@ impl StateLine {
             ),
             StateCondition::Orphaned => {
                 format!(
-                    "{key} was granted by an owner, or with a key, that has been removed. Run: luciactl keys review"
+                    "{key} was granted by a signer who was removed or has lost that right. Run: luciactl keys review"
                 )
             }
             StateCondition::Skipped => {

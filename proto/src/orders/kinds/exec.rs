@@ -297,9 +297,9 @@ impl OrderBody for Exec {
         self.inputs.secrets.iter().map(|secrets| secrets.file).chain(script).collect()
     }
 
-    /// Inputs could make an approved script do anything.
+    /// Inputs could make an approved script do anything, and it was approved for one account: root.
     fn rule_subject(&self) -> Option<String> {
-        self.is_plain().then(|| format!("{}:{}", self.interpreter, self.script.sha256()))
+        (self.is_plain() && self.account.is_none()).then(|| format!("{}:{}", self.interpreter, self.script.sha256()))
     }
 
     fn describe(&self, lines: &mut Vec<String>) {

@@ -142,6 +142,7 @@ fn subject_and_every_included_kind_need_their_permission() {
         (exec(r#""interpreter":"python3""#), "exec", &script),
         (exec(r#""interpreter":"sh","inputs":{"arguments":["-x"]}"#), "exec", &script),
         (exec(r#""interpreter":"sh","inputs":{"environment":[{"name":"A","value":""}]}"#), "exec", &script),
+        (exec(r#""interpreter":"sh","account":"daemon""#), "exec", &script),
         (world.body(OrderKind::ExecStop), "exec", &script),
         (with(OrderKind::Restart, step), "restart,exec", &format!("restart,{script}")),
         (reboots, "install-updates,restart", "install-updates,restart-service"),

@@ -13,7 +13,6 @@ use lucia_proto::orders::{
     VariableName,
 };
 use lucia_proto::pki::envelope::{self, EnvelopeError, Recipient};
-use lucia_proto::pki::key::Base64PublicKey;
 use zeroize::Zeroizing;
 
 use crate::client::{Client, OwnerIdentity};
@@ -175,19 +174,20 @@ impl CheckedInputs {
         if !self.is_private && self.inputs.secrets.is_none() {
             return Ok(());
         }
+        targets.check_fit_for_secrets()?;
         let (register, ids) = (targets.register()?, targets.ids());
         let nodes =
             check_keys(register, ids, &fetch_rows(client, register, ids).await?).map_err(InputError::Encrypt)?;
         if self.is_private {
             exec.interpreter.check_reads_as_shown(text).map_err(|why| SignError::Draft(why.into()))?;
-            let Readers { all, left_out, .. } = Readers::fetch_for(client, me, OrderKind::Exec, None, ids).await?;
-            if let Some(names) = abbreviated_list(&left_out, true) {
+            let readers = Readers::fetch_for(client, me, OrderKind::Exec, None, ids).await?;
+            if let Some(names) = abbreviated_list(&readers.left_out, true) {
                 print_note(&format!(
                     "Warning: {names} will not be able to read or sign this script. To read later ones, each runs: luciactl account share-key"
                 ));
             }
-            exec.inputs.readers = all.iter().map(|reader| Base64PublicKey(reader.key().clone())).collect();
-            let recipients = [nodes.as_slice(), &all].concat();
+            exec.inputs.readers = readers.public_keys();
+            let recipients = [nodes.as_slice(), &readers.all].concat();
             exec.script = accept_script_file(me, seal(&exec.script_purpose(me.id()), text.as_bytes(), &recipients)?);
             show_script("The private script:", text)?;
         }

@@ -82,7 +82,7 @@ pub(super) async fn list_stacks(session: &Session, choice: &NodeChoice) -> Resul
     out.print(&as_list("nodes", &hosts), || {
         let (heading, empty) = (
             ["STACK", "STATE", "REVISION", "SERVICES", "NODES"],
-            "No stacks yet. Deploy one with: luciactl stack deploy DIR --node NODE",
+            "No stacks found. Deploy one with: luciactl stack deploy DIR --node NODE",
         );
         render_table_or_message(&heading, group_stacks(&hosts).into_iter().map(row), empty, out.screen)
     })

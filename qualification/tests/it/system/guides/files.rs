@@ -40,7 +40,7 @@ fn follow_the_guide(fleet: &Quickstart) {
     let mut later = block("files.md#fetch-files-later");
     let code = last_code(&later.run_next(alice));
     later.with(CODE, &code).run(alice);
-    alice.run("grep -x web-2 later/app.log");
+    alice.run("grep -x web-2 later/web-2/app.log");
 
     sh(server, "mkdir -m 777 /srv/open; ln -s /etc/motd /srv/open/link");
     alice.run("luciactl cp app.conf web-2:/srv/open/link || test $? = 2; luciactl cp web-2:/srv/open/link . || test $? = 2; test ! -e link");

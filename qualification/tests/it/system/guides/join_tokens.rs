@@ -69,8 +69,15 @@ fn join_with_a_token(lab: &Lab, fleet: &mut Quickstart) {
 fn set_up_the_new_server(_: &Lab, fleet: &mut Quickstart) {
     let alice = owner(fleet);
     alice.run("mkdir shop; echo A=secret >shop/.env; echo 'services: {web: {image: nginx}}' >shop/compose.yaml");
-    let refusal = alice.run("! luciactl stack deploy shop --all --yes");
-    assert!(refusal.contains("with a token"), "{refusal}");
+    for command in [
+        "stack deploy shop --all",
+        "cp shop/.env 'web-*:/etc/'",
+        "exec --label env!=prod --secret-env TOKEN -c id",
+        "exec --all --private -c id",
+    ] {
+        let refusal = alice.run(&format!("! TOKEN=long-secret luciactl {command} --yes"));
+        assert!(refusal.contains("with a token"), "{refusal}");
+    }
 
     sh(&fleet.servers["web-1"], "useradd -m admin && lucia-node-agent join --ssh-account admin");
     alice.run("ssh-keygen -q -t ed25519 -N '' -f id; luciactl nodes label web-1 role=web");

@@ -49,7 +49,7 @@ pub(crate) fn owners_read_a_copy_and_the_controller_does_not(fleet: &Quickstart)
     assert_ends(fleet, &code, "done 0", "sent");
     assert_controller_has_no_marker(fleet);
     run_as(fleet, "bob", &luciactl_line(&format!("cp --order {code} fetched")));
-    run_as(fleet, "bob", &format!("grep -x {MARKER} fetched"));
+    run_as(fleet, "bob", &format!("grep -x {MARKER} fetched/web-1/secret"));
 }
 
 pub(crate) fn large_copy_resumes_in_constant_memory(fleet: &Quickstart) {
