@@ -103,6 +103,7 @@ fn drafts_and_buttons_follow_the_rules() {
 #[test]
 fn second_signature_counts_only_within_rules() {
     let (site, mut world, node) = fleet();
+    site.set_labels(node.id(), "env=prod");
     world.change_roster(|roster| roster.policy = roster.policy.clone().with_default(Rule::TwoOwners));
     let alices = world.draft(OrderKind::Restart, |_| ());
     let path = PeopleCall::Sign.path_for(&OrderId::from_head_json(&alices.head_json).verification_code());

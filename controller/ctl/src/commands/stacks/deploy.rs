@@ -194,7 +194,7 @@ struct ShownDeploy<'a> {
     readers: Readers,
     last: Vec<FetchedRevision>,
     /// The nodes that have had the stack's files before.
-    known: BTreeSet<NodeId>,
+    defaults: BTreeSet<NodeId>,
 }
 
 pub(super) async fn deploy_stack(session: &Session, args: &DeployArgs) -> Result<(), Failure> {
@@ -262,7 +262,7 @@ impl<'a> ShownDeploy<'a> {
                 "Warning: {names} will not be able to read or review this revision. To read later ones, each runs: luciactl account share-key"
             ));
         }
-        Ok(Self { args, name, files, targets, hosts, readers, last, known })
+        Ok(Self { args, name, files, targets, hosts, readers, last, defaults })
     }
 
     async fn submit(&self, session: &Session, me: &OwnerIdentity) -> Result<Draft, Failure> {
@@ -298,7 +298,7 @@ impl<'a> ShownDeploy<'a> {
     }
 
     async fn check(mut self, session: &Session, me: &OwnerIdentity) -> Result<(), Failure> {
-        let (mut checked_by, checker) = (None, choose_checker(me, &self.args.options, &self.hosts, &self.known));
+        let (mut checked_by, checker) = (None, choose_checker(me, &self.args.options, &self.hosts, &self.defaults));
         if let Some(node) = &checker {
             let others = self.hosts.iter().map(|host| &host.node_id).filter(|other| **other != node.node_id);
             others.for_each(|other| self.targets.leave_out(other));

@@ -63,7 +63,7 @@ pub(super) async fn exec_in_service(session: &Session, args: &StackExecArgs) -> 
 async fn submit_script(session: &Session, args: &StackExecArgs) -> Result<Draft, Failure> {
     let (me, StackExecArgs { name, service, options, timeout, command }) =
         (session.require_owner("running a script")?, args);
-    let (_, targets, hosts) = choose_nodes(session, me, name, options, OrderKind::Exec).await?;
+    let (_, targets, hosts) = choose_nodes(session, me, name, options, OrderKind::Exec, true).await?;
     require_service(name, service, &hosts)?;
     let script = Script::new(write_script(name, service, command).as_bytes()).map_err(ScriptError::Invalid)?;
     let body = Exec {

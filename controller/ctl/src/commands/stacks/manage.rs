@@ -130,17 +130,20 @@ pub(super) enum StackChange {
     RemoveWithData,
 }
 
-/// Returns the stack's signed orders, the chosen nodes, and what those report.
+/// Returns the stack's signed orders, the chosen nodes, and what those report. `is_confidential` is for an order that
+/// may have secrets, or makes its nodes get those of the next deploy.
 pub(super) async fn choose_nodes<'a>(
     session: &Session,
     me: &OwnerIdentity,
     name: &StackName,
     options: &'a JobOptions,
     kind: OrderKind,
+    is_confidential: bool,
 ) -> Result<(StackHistory, JobTargets<'a>, Vec<NodeStacks>), Failure> {
     trust::require_signing_permission(&session.client, me, &[kind]).await?;
     let history = StackHistory::new(name, state_orders::fetch_and_resend(&session.client, me).await?);
-    let targets = JobTargets::choose_with_defaults(session, me, options, kind, &history.nodes()).await?;
+    let defaults = if is_confidential { history.nodes_for_files(me.id()) } else { history.nodes() };
+    let targets = JobTargets::choose_with_defaults(session, me, options, kind, &defaults).await?;
     if targets.count() == 0 {
         return Err(StackChangeError::NoNodes(name.clone()).into());
     }
@@ -196,7 +199,8 @@ pub(super) async fn submit_change(
     if matches!(change, StackChange::RemoveWithData) {
         trust::require_signing_permission(&session.client, me, &[OrderKind::Stack, OrderKind::DeleteStackData]).await?;
     }
-    let (history, targets, chosen) = choose_nodes(session, me, name, options, OrderKind::Stack).await?;
+    let is_rollback = matches!(change, StackChange::Rollback { .. });
+    let (history, targets, chosen) = choose_nodes(session, me, name, options, OrderKind::Stack, is_rollback).await?;
     let is_removal = matches!(change, StackChange::RemoveWithData | StackChange::Order(StackAction::Remove));
     let lacking =
         chosen.iter().filter(|host| if is_removal { host.stack(name).is_none() } else { !has_stack(host, name) });
