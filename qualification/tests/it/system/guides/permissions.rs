@@ -59,8 +59,7 @@ pub(crate) fn change_rules(_: &Lab, fleet: &mut Quickstart) {
     }
     oncall.run("luciactl schedules run mine --yes && luciactl schedules cancel mine --yes");
 
-    let mut create = block("permissions.md#give-ci-a-key");
-    site.run(&format!("{}; {}", create.next_command(), create.next_command()));
+    block("permissions.md#give-ci-a-key").run(site);
     is_published("grep -q stack:shop");
     std::fs::copy(fleet.site.root().join("root/ci.key"), fleet.laptop.root().join("root/ci.key")).unwrap();
     assert!(root(&fleet.laptop).run("luciactl --key-file ci.key account").contains("ci, within the rules"));
