@@ -47,6 +47,8 @@ macro_rules! test_groups {
 
 test_groups!(
     ssh,
+    copy,
+    rules,
     fanout,
     ctl,
     page,
