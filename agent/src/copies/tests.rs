@@ -105,6 +105,16 @@ fn crash_at_any_step_leaves_old_or_new_files() {
 }
 
 #[test]
+fn files_of_other_programs_beside_the_target_stay() {
+    let node = Scratch::new();
+    for path in ["/new", "/etc/.file.pending", "/etc/.file.tmp"] {
+        node.put(path, "text");
+    }
+    copy(&node, "/new", "/etc/file", |_| ()).unwrap();
+    assert_eq!(names(&node, "/etc"), [".file.pending", ".file.tmp", "file"]);
+}
+
+#[test]
 fn full_disk_leaves_the_old_file_and_no_part() {
     let node = Scratch::new();
     node.put("/new", "two");

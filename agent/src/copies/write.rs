@@ -224,7 +224,7 @@ impl<'a> CopyWriter<'a> {
 
 /// Returns the name that an entry has just before its own, and removes what a crash has left there.
 fn clear_pending_name(dir: &File, name: &OsStr) -> OsString {
-    let pending = OsString::from_iter([OsStr::new("."), name, OsStr::new(".pending")]);
+    let pending = OsString::from_iter([OsStr::new("."), name, OsStr::new(".lucia~")]);
     if unlinkat(dir, &*pending, UnlinkatFlags::NoRemoveDir) == Err(Errno::EISDIR) {
         let _ = unlinkat(dir, &*pending, UnlinkatFlags::RemoveDir);
     }
