@@ -1,15 +1,19 @@
 //! Updates in waves, services and logs on the page, in a real browser.
 
+use std::cell::RefCell;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use lucia_people::api::calls::PeopleCall;
 use lucia_people::api::owner_api::DraftView;
 use lucia_people::api::waves::RolloutView;
 use lucia_proto::base::bytes::Base64;
+use lucia_proto::base::ids::NodeId;
 use lucia_proto::calls::Endpoint;
 use lucia_proto::node::agent;
 use lucia_proto::node::heartbeat::{Heartbeat, HeartbeatReply};
 use lucia_proto::node::logs::LogPage;
+use lucia_proto::node::queries::Query;
 use lucia_proto::node::requests::{RequestsReply, RequestsReport};
 use lucia_proto::orders::{OrderId, OrderKind};
 use lucia_proto::owners::policy::{OrderPolicy, Rule};
@@ -32,6 +36,8 @@ pub(super) struct UpdatesSite {
     pub(super) site: Site,
     pub(super) world: OrderWorld,
     axe: String,
+    /// One reply can have several queries, and the controller delivers each once.
+    unanswered: RefCell<BTreeMap<NodeId, VecDeque<Query>>>,
 }
 
 impl UpdatesSite {
@@ -41,7 +47,7 @@ impl UpdatesSite {
         add_passkey(&site, 71, &world.alice);
         let browser = Browser::new(&site);
         browser.set_session_cookie(&cookie(&sign_in_with_passkey(&site, 71)));
-        Self { browser, site, world, axe }
+        Self { browser, site, world, axe, unanswered: RefCell::default() }
     }
 
     /// A heartbeat with so many security updates. Returns the order in the reply.
@@ -70,7 +76,12 @@ impl UpdatesSite {
         let waits: RequestsReport = serde_json::from_str(&waits.to_string()).unwrap();
         let wait =
             |_| node.node_call(&self.site, Endpoint::Requests, node.sign(&self.site, &waits)).read::<RequestsReply>();
-        let ask = (0..3).map(wait).find_map(|reply| reply.asks.first().cloned()).unwrap();
+        let mut unanswered = self.unanswered.borrow_mut();
+        let queue = unanswered.entry(node.id().clone()).or_default();
+        if queue.is_empty() {
+            queue.extend((0..3).map(wait).find(|reply| !reply.asks.is_empty()).unwrap().asks.iter().cloned());
+        }
+        let ask = queue.pop_front().unwrap();
         assert_eq!(ask.kind.as_str(), kind);
         let answer = match body {
             Value::Null => json!({"id": ask.id, "refused": "failed", "message": "no such container"}),
