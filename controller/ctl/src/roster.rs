@@ -63,7 +63,7 @@ problems! {
             ["nothing was done: only owners can sign {} orders", kind.as_str()], ["ask an owner; see luciactl account owners"];
         NotPermitted(name: OwnerName, missing: String, rules: String) = "not_permitted", REFUSED,
             ["nothing was done: {name} has no rule that allows {missing}. {rules}"],
-            ["ask an owner to give this order, or to add a rule on the site's host: lucia-enrollment-worker owner allow"];
+            ["ask an owner to give this order, or to add a rule on the site's host; see lucia-enrollment-worker owner allow --help"];
         Forbidden(kind: OrderKind) = "kind_forbidden", REFUSED,
             ["nothing was done: the fleet's policy forbids {} orders", kind.as_str()],
             ["to allow them, run on the worker's host: lucia-enrollment-worker roster policy set {}=allow", kind.as_str()];

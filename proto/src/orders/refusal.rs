@@ -67,7 +67,7 @@ codes! {
     /// No rule lets a signer give this order on this node.
     NotPermitted = "not_permitted",
         "luciactl account owners shows the signer's rules; have an owner give the order, or add a rule on the site's \
-         host with lucia-enrollment-worker owner allow";
+         host; see lucia-enrollment-worker owner allow --help";
     /// The signing key is not one of that owner's keys for this use.
     KeyUnknown = "key_unknown", "sign with one of your keys in the roster; luciactl account owners lists them";
     /// Orders of this kind cannot be signed on the page.

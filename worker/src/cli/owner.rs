@@ -65,7 +65,7 @@ pub(super) enum OwnerVerb {
     },
     /// Add a rule that lets a person who is not an owner do some things on some nodes.
     #[command(after_help = "Examples:\n  lucia-enrollment-worker owner allow ci stack:shop --label env=prod\n  \
-        lucia-enrollment-worker owner allow bob logs --nodes 'web-*' --expires 8h")]
+        lucia-enrollment-worker owner allow bob logs --nodes web-1,web-2 --expires 8h")]
     Allow {
         /// Their name in the roster.
         name: String,
@@ -88,7 +88,7 @@ pub(super) enum OwnerVerb {
     },
     /// Create a key with a rule for CI or another program, and print it.
     #[command(
-        after_help = "Example:\n  lucia-enrollment-worker owner create-key ci --allow stack:shop \\\n    --label env=prod --expires 90d\n\
+        after_help = "Example:\n  lucia-enrollment-worker owner create-key ci --allow stack:shop --nodes web-1 \\\n    --expires 90d\n\
         luciactl takes the key from the variable LUCIACTL_KEY, or with --key-file."
     )]
     CreateKey {

@@ -1,4 +1,4 @@
-//! The key that `lucia-enrollment-worker owner create-key` prints, from `--key-file` or the environment.
+//! The key that the worker's `owner create-key` prints, from `--key-file` or the environment.
 //!
 //! It is never written to a file. Only its root and what this computer has verified are, as for any login.
 
@@ -19,7 +19,7 @@ problems! {
         AsPath = "key_invalid", CONFIG, ["--key-file takes the name of a file, but got the key itself"], ["put the key into {VARIABLE} instead"];
         Empty = "key_invalid", CONFIG, ["{VARIABLE} is set, but empty"], ["check that this job gets the secret, or unset the variable"];
         Invalid(place: String) = "key_invalid", CONFIG, ["{place} is not a key: {BadKeySecret}"],
-            ["copy all that lucia-enrollment-worker owner create-key printed"];
+            ["copy all that the worker's owner create-key printed"];
     }
 }
 

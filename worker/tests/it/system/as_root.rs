@@ -281,9 +281,11 @@ fn printed_commands() -> Vec<(PathBuf, Vec<String>)> {
                 if ["systemctl", "apt "].iter().any(|word| before.contains(word)) {
                     continue;
                 }
-                let end = rest.find(['`', '"', ';', ',', ')', '<', '>', '|', '&', '\'', '#']).unwrap_or(rest.len());
+                // A comma inside a word belongs to a list.
+                let rest = rest.replace(", ", ";");
+                let end = rest.find(['`', '"', ';', ')', '<', '>', '|', '&', '\'', '#']).unwrap_or(rest.len());
                 let words = rest[..end].split_whitespace();
-                let words = words.map(|word| word.trim_end_matches(['.', ':', '\\']).to_owned());
+                let words = words.map(|word| word.trim_end_matches(['.', ',', ':', '\\']).to_owned());
                 let words: Vec<_> = words.filter(|word| !word.is_empty()).collect();
                 if words.first().is_some_and(|word| word.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'-'))
                 {
