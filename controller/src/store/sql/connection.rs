@@ -190,8 +190,11 @@ impl Connection {
     }
 
     pub(crate) fn get(&mut self, table: Table, id: &str, max_bytes: usize) -> Result<Option<Vec<u8>>, Failure> {
-        let rows =
-            self.query(format!("SELECT substr(body, 1, {}) FROM {table} WHERE id = $1", max_bytes + 1), &[id])?;
+        // A large row gets more time. Its size costs a query, so only those that can be large pay for it.
+        let listed = if max_bytes > PAGE_BYTES { self.select_row_infos(table, "id = $1", &[id])? } else { Vec::new() };
+        let bytes = listed.first().map_or(0, |row| row.size.min(max_bytes));
+        let select = format!("SELECT substr(body, 1, {}) FROM {table} WHERE id = $1", max_bytes + 1);
+        let rows = self.query_bytes(select, &[id], bytes)?;
         Ok(rows.into_iter().flatten().next().map(into_bytes))
     }
 
