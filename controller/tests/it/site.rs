@@ -56,17 +56,20 @@ pub(crate) struct Site {
 
 /// The system's clocks, which a test can move forward by some seconds.
 #[derive(Default)]
-struct ShiftedClock(AtomicU64);
+struct ShiftedClock {
+    seconds: AtomicU64,
+    stopped_at: OnceLock<UnixTime>,
+}
 
 impl ShiftedClock {
     fn offset(&self) -> Duration {
-        Duration::from_secs(self.0.load(Ordering::Relaxed))
+        Duration::from_secs(self.seconds.load(Ordering::Relaxed))
     }
 }
 
 impl Clock for ShiftedClock {
     fn now(&self) -> UnixTime {
-        SystemClock.now().plus(self.offset())
+        self.stopped_at.get().copied().unwrap_or_else(|| SystemClock.now()).plus(self.offset())
     }
 
     fn since_boot(&self) -> Duration {
@@ -160,7 +163,12 @@ impl Site {
 
     /// Advances time for the controller and its callers.
     pub(crate) fn advance_clock(&self, by: Duration) {
-        self.clock.0.fetch_add(by.as_secs(), Ordering::Relaxed);
+        self.clock.seconds.fetch_add(by.as_secs(), Ordering::Relaxed);
+    }
+
+    /// From now on, only [`Self::advance_clock`] changes the time of day. So no node turns stale because a test is slow.
+    pub(crate) fn stop_clock(&self) {
+        self.clock.stopped_at.get_or_init(|| SystemClock.now());
     }
 
     pub(crate) fn file(&self, path: &str) -> PathBuf {

@@ -21,8 +21,10 @@ pub(crate) struct Browser {
 }
 
 impl Browser {
-    /// Starts a browser that resolves `site` by its name and trusts its certificate.
+    /// Starts a browser that resolves `site` by its name and trusts its certificate. It stops the site's clock, because a
+    /// browser can take minutes on a busy machine.
     pub(crate) fn new(site: &Site) -> Self {
+        site.stop_clock();
         Self::with_address(NAME, site.address.port())
     }
 
