@@ -36,6 +36,8 @@ pub struct Readings {
     pub memory_total_bytes: u64,
     /// Memory available to programs, in bytes.
     pub memory_available_bytes: u64,
+    /// Swap in use, 0 to 100.
+    pub swap_percent: Option<u64>,
     /// Size of the root file system in bytes. Present only together with the next field.
     pub storage_total_bytes: Option<u64>,
     /// Its free space for non-root programs, in bytes.
@@ -111,6 +113,7 @@ impl Sampler {
             load_average: line("proc/loadavg").as_deref().and_then(parse_load_average),
             memory_total_bytes: memory.total,
             memory_available_bytes: memory.available,
+            swap_percent: memory.swap_percent,
             storage_total_bytes: storage.map(|(total, _)| total),
             storage_available_bytes: storage.map(|(_, available)| available),
             cpu_percent: ticks.and_then(|ticks| ticks.busy_percent_since(former?)),

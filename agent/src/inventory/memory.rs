@@ -17,12 +17,15 @@ pub(crate) struct Memory {
     pub(crate) total: u64,
     /// Memory available to programs.
     pub(crate) available: u64,
+    /// Swap in use, 0 to 100 and rounded up; 0 without swap.
+    pub(crate) swap_percent: Option<u64>,
 }
 
 /// Returns `None` if the kernel does not report the total.
 pub(crate) fn gather(root: &Root) -> Option<Memory> {
-    let Memory { total, available } = parse(&read::text(&root.join(MEMINFO), MEMINFO_MAX)?)?;
-    Some(Memory { total, available: available.saturating_add(reclaimable_zfs_cache(root).unwrap_or(0)).min(total) })
+    let memory = parse(&read::text(&root.join(MEMINFO), MEMINFO_MAX)?)?;
+    let available = memory.available.saturating_add(reclaimable_zfs_cache(root).unwrap_or(0)).min(memory.total);
+    Some(Memory { available, ..memory })
 }
 
 /// Returns the bytes that ZFS gives back on demand, which the kernel counts as used.
@@ -46,7 +49,9 @@ fn parse(meminfo: &str) -> Option<Memory> {
     // Kernels before 3.14 do not estimate available memory.
     let free = || ["MemFree", "Buffers", "Cached"].into_iter().filter_map(bytes).fold(0, u64::saturating_add);
     let available = bytes("MemAvailable").unwrap_or_else(free).min(total);
-    Some(Memory { total, available })
+    let swap = bytes("SwapTotal").zip(bytes("SwapFree"));
+    let swap_percent = swap.map(|(total, free)| total.saturating_sub(free).saturating_mul(100).div_ceil(total.max(1)));
+    Some(Memory { total, available, swap_percent })
 }
 
 #[cfg(test)]
@@ -68,8 +73,19 @@ mod tests {
     }
 
     #[test]
+    fn swap_is_a_percentage_or_absent() {
+        let swap = |lines: &str| parse(&format!("MemTotal: 1 kB\nSwapCached: 7 kB\n{lines}")).unwrap().swap_percent;
+        for (total, free, percent) in [(0, 0, 0), (1000, 1000, 0), (1000, 499, 51), (1000, 0, 100), (1, 2, 0)] {
+            assert_eq!(swap(&format!("SwapTotal: {total} kB\nSwapFree: {free} kB\n")), Some(percent));
+        }
+        assert_eq!(swap("SwapTotal: 1000 kB\n"), None);
+    }
+
+    #[test]
     fn memory_is_in_bounds_or_absent() {
-        let kib = |total: u64, available: u64| Some(Memory { total: total * 1024, available: available * 1024 });
+        let kib = |total: u64, available: u64| {
+            Some(Memory { total: total * 1024, available: available * 1024, swap_percent: None })
+        };
         for (text, want) in [
             ("MemTotal:  100 kB\nMemFree: 1 kB\nMemAvailable:  50 kB\n", kib(100, 50)),
             ("MemTotal: 100 kB\nMemFree: 10 kB\nBuffers: 5 kB\nCached: 20 kB\nSwapCached: 9 kB\n", kib(100, 35)),

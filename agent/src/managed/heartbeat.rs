@@ -427,10 +427,13 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
             let wanted = self.wanted_page.filter(|(digest, _)| *digest == states.digest);
             orders.states = wanted.map(|(_, offset)| states.report.page(offset));
         }
-        // Last, so that it is the one that is left out if the extensions are full.
+        // Last, so that these are left out if the extensions are full.
         self.installed.refresh(inbox.root());
         if let Some(list) = self.installed.list() {
             extensions = extensions.with(INSTALLED_PACKAGES, &list.digest().to_string());
+        }
+        if let Some(percent) = readings.swap_percent {
+            extensions = extensions.with(agent::SWAP_PERCENT, &percent.to_string());
         }
         let content = HeartbeatContent {
             details: self.details,

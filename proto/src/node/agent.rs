@@ -44,6 +44,8 @@ pub const SYSTEMD_UNREACHABLE: &str = "systemd.unreachable";
 pub const UNMEASURED_DISKS: &str = "disks.unmeasured";
 /// The member of a heartbeat's `extensions` that is present if its usage is only a repeat of the last good reading.
 pub const STALE_USAGE: &str = "usage.stale";
+/// The member of a heartbeat's `extensions` that holds the percentage of swap in use, rounded up. It is 0 without swap.
+pub const SWAP_PERCENT: &str = "swap.percent";
 /// The member of a heartbeat's `extensions` that says what an installation of updates has been stuck in, and the fix.
 pub const STALLED_UPDATE: &str = "updates.stalled";
 /// The member of a heartbeat's `extensions` that lists, space-separated, the first six digits of the order of each job
