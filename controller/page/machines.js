@@ -76,10 +76,10 @@ export const ACTS = {
   'close-window': setWindow('DELETE', undefined, 'New machines can no longer ask to join.'),
   'ignore-disk': ({ dataset: { id, label } }) => draft('label', [id], JSON.stringify({ set: Object.fromEntries([label.split('=')]) })),
   'watch-disk': ({ dataset: { id, label } }) => draft('label', [id], JSON.stringify({ remove: [label] })),
-  unmute: async ({ dataset: { id } }) => {
-    const { hostname } = await call('POST', `/api/host/nodes/${id}/mute`, { seconds: 0 });
+  unmute: async ({ dataset: { id, only } }) => {
+    const { hostname } = await call('POST', `/api/host/nodes/${id}/mute`, { seconds: 0, only });
     await refresh();
-    showNotice(`${hostname} is no longer muted.`);
+    showNotice(`${only ? `${only} on ` : ''}${hostname} is no longer muted.`);
   },
   reject: machineAction('reject', 'Rejected.', 'Reject this machine? It stays on the list until it is dismissed or restored.'),
   restore: machineAction('restore', 'Machine restored.'),

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_daemon::log::LogFormat;
-use lucia_people::api::thresholds::Thresholds;
+use lucia_people::api::thresholds::{Measure, Threshold, Thresholds};
 use lucia_proto::base::limits::{MACHINES_DEFAULT, MACHINES_MAX, TASKS_DEFAULT, TASKS_MAX};
 use lucia_proto::base::network::Network;
 use lucia_proto::owners::owner::PageOrigin;
@@ -224,24 +224,36 @@ struct RawHistory {
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 struct RawThresholds {
-    disk_percent: Option<u32>,
-    memory_percent: Option<u32>,
-    temperature_celsius: Option<u32>,
+    cpu_percent: Option<toml::Value>,
+    load: Option<toml::Value>,
+    memory_percent: Option<toml::Value>,
+    swap_percent: Option<toml::Value>,
+    disk_percent: Option<toml::Value>,
+    temperature_celsius: Option<toml::Value>,
 }
 
 impl RawThresholds {
     fn parse(&self) -> Result<Thresholds, Failure> {
-        let usual = Thresholds::default();
-        let checked = |setting, value: Option<u32>, usual, max| match value.unwrap_or(usual) {
-            value if (1..=max).contains(&value) => Ok(value),
-            _ => invalid_setting(setting, &format!("must be 1 to {max}")),
+        let parse = |measure: Measure| {
+            let (setting, value) = match measure {
+                Measure::Cpu => ("thresholds.cpu-percent", &self.cpu_percent),
+                Measure::Load => ("thresholds.load", &self.load),
+                Measure::Memory => ("thresholds.memory-percent", &self.memory_percent),
+                Measure::Swap => ("thresholds.swap-percent", &self.swap_percent),
+                Measure::Disk => ("thresholds.disk-percent", &self.disk_percent),
+                Measure::Temperature => ("thresholds.temperature-celsius", &self.temperature_celsius),
+            };
+            let text = match value {
+                None => return Ok(measure.built_in()),
+                Some(toml::Value::Integer(level)) => level.to_string(),
+                Some(other) => other.as_str().unwrap_or_default().to_owned(),
+            };
+            Threshold::parse(measure, &text).or_else(|_| {
+                let max = measure.level_max();
+                invalid_setting(setting, &format!("must be 1 to {max}, or with up to a day \"90/15m\", or \"off\""))
+            })
         };
-        let celsius = self.temperature_celsius;
-        Ok(Thresholds {
-            disk_percent: checked("thresholds.disk-percent", self.disk_percent, usual.disk_percent, 100)?,
-            memory_percent: checked("thresholds.memory-percent", self.memory_percent, usual.memory_percent, 100)?,
-            temperature_celsius: checked("thresholds.temperature-celsius", celsius, usual.temperature_celsius, 150)?,
-        })
+        Measure::ALL.into_iter().map(parse).collect()
     }
 }
 

@@ -12,7 +12,9 @@ groups:
           description: "Check that the API token has not expired, and run: luciactl status"
 
       - alert: LuciaNodeOffline
-        expr: lucia_node_online == 0 unless lucia_node_muted == 1
+        expr: >
+          lucia_node_online == 0 unless lucia_node_muted == 1
+          unless on (job, node) lucia_node_alert_muted{kind="offline"}
         for: 3m
         labels:
           severity: critical
@@ -22,7 +24,10 @@ groups:
 
       # These two take their severity from the finding.
       - alert: LuciaNodeFinding
-        expr: lucia_node_finding{severity!="info"} unless on (job, node) lucia_node_muted == 1
+        expr: >
+          lucia_node_finding{severity!="info"} unless on (job, node) lucia_node_muted == 1
+          unless on (job, node, kind) lucia_node_alert_muted{subject=""}
+          unless on (job, node, kind, subject) lucia_node_alert_muted
         for: 5m
         annotations:
           summary: "{{ $labels.node }}: {{ $labels.kind }}"
@@ -37,7 +42,9 @@ groups:
 
       - alert: LuciaSecurityUpdatesWaiting
         # A node that is off, or a restart of the controller, must not restart the three days.
-        expr: last_over_time(lucia_node_updates_security[1d]) > 0 unless lucia_node_muted == 1
+        expr: >
+          last_over_time(lucia_node_updates_security[1d]) > 0 unless lucia_node_muted == 1
+          unless on (job, node) lucia_node_alert_muted{kind="security-updates"}
         for: 3d
         labels:
           severity: warning

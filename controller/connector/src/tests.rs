@@ -72,6 +72,7 @@ fn online(number: u64, now: UnixTime) -> NodeSnapshot {
         last_seen_at: Some(now),
         frozen: false,
         muted: false,
+        muted_alerts: Default::default(),
         address: own,
         local_address: own,
         mac_address: mac(number).parse().ok(),

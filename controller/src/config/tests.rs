@@ -65,6 +65,9 @@ fn invalid_setting_is_named_in_the_error() {
         ("names = [\"a\"]\n[limits]\ndevices = 20480\ntasks = 24577", "limits.tasks"),
         ("names = [\"a\"]\n[limits]\nnodes = 9", "nodes"),
         ("names = [\"a\"]\n[connections]\nmax = 5\nper-source = 6", "connections"),
+        ("names = [\"a\"]\n[thresholds]\ndisk-percent = 101", "thresholds.disk-percent"),
+        ("names = [\"a\"]\n[thresholds]\ncpu-percent = \"90/2d\"", "thresholds.cpu-percent"),
+        ("names = [\"a\"]\n[thresholds]\nload = 1.5", "thresholds.load"),
         ("names = [\"a\"]\n[log]\nlevel = \"trace\"", "trace"),
     ] {
         let error = Config::parse(text).unwrap_err();

@@ -342,6 +342,7 @@ impl PageRequest {
             Page::Alerts => render(&AlertsPage {
                 frame: frame("Alerts"),
                 view: &parts.alerts_view(),
+                thresholds: &parts.thresholds.view(),
                 nodes: &parts.list_nodes().nodes,
             }),
             Page::Stacks => {

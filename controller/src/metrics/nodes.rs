@@ -20,7 +20,8 @@ const SITE_FINDING: Family = ("site_finding", "A problem that belongs to no node
 const FINDING: Family = ("node_finding", "A problem of this node, other than that it is offline; always 1.");
 const INFO: Family = ("node_info", "The node's id, software and labels; always 1.");
 const ONLINE: Family = ("node_online", "Whether the node has sent a heartbeat in the last 2 min.");
-const MUTED: Family = ("node_muted", "Whether an owner has muted the node's alerts.");
+const MUTED: Family = ("node_muted", "Whether all the node's alerts are muted.");
+const ALERT_MUTED: Family = ("node_alert_muted", "An alert of this node that is muted by itself; always 1.");
 const HEARTBEAT: Family = ("node_heartbeat_timestamp_seconds", "Unix time of the last heartbeat.");
 const CERTIFICATE: Family =
     ("node_certificate_expiry_timestamp_seconds", "Unix time at which its certificate expires.");
@@ -93,6 +94,11 @@ impl Gauges {
         self.add(INFO, &format!("{name}{info}"), Some(1));
         self.add(ONLINE, name, Some(u8::from(node.state == Liveness::Online)));
         self.add(MUTED, name, Some(u8::from(node.muted)));
+        for only in node.muted_alerts.iter() {
+            let (kind, subject) = only.name_and_subject();
+            let subject = subject.map(|subject| label("subject", subject)).unwrap_or_default();
+            self.add(ALERT_MUTED, &format!("{name}{}{subject}", label("kind", kind)), Some(1));
+        }
         self.add(HEARTBEAT, name, node.last_seen_at.map(|at| at.secs()));
         self.add(CERTIFICATE, name, row.line.certificate_expires_at.map(|at| at.secs()));
         node.findings.iter().for_each(|finding| self.add_finding(FINDING, name, finding));

@@ -1,10 +1,11 @@
-//! Open alerts, receivers, mutes, deliveries, and the records in DNS and DHCP.
+//! Open alerts, receivers, mutes, thresholds, deliveries, and the records in DNS and DHCP.
 
 use askama::Template;
 use lucia_people::api::alerts::kinds::Severity;
 use lucia_people::api::alerts::{ADD_RECEIVER, AlertsView, DeliveryState};
 use lucia_people::api::host_api::NodeLine;
 use lucia_people::api::records::{NodeRecord, RecordKind, RecordState, RecordsReport};
+use lucia_people::api::thresholds::{Measure, ThresholdRule, ThresholdsView};
 use lucia_people::text::display::actor_display_name;
 use lucia_proto::base::text::escape;
 
@@ -18,7 +19,13 @@ const RECORDS_SHOWN: usize = 200;
 pub(crate) struct AlertsPage<'a> {
     pub(crate) frame: PageContext,
     pub(crate) view: &'a AlertsView,
+    pub(crate) thresholds: &'a ThresholdsView,
     pub(crate) nodes: &'a [NodeLine],
+}
+
+/// Returns a rule's node or labels as the form has them, and nothing for the fleet.
+fn scope_key(rule: &ThresholdRule) -> String {
+    rule.node_id.as_ref().map_or_else(|| rule.labels.to_string(), ToString::to_string)
 }
 
 const fn severity_tone(severity: &Severity) -> Tone {

@@ -23,6 +23,7 @@ pub(super) fn fix_button(finding: &Finding, node: &NodeId) -> Option<FixButton> 
     Some(match finding {
         Finding::DiskFull(_, mount, _)
         | Finding::InodesFull(_, mount, _)
+        | Finding::DiskFilling(_, mount, _)
         | Finding::DiskUnmeasured(_, mount)
         | Finding::Fault(_, NodeFault::ReadOnlyDisk(mount)) => FixButton::IgnoreDisk(ignore_label(mount.as_str())),
         Finding::MoreDisks(_) => FixButton::IgnoreDisk(ignore_label(MORE_DISKS)),
@@ -34,7 +35,7 @@ pub(super) fn fix_button(finding: &Finding, node: &NodeId) -> Option<FixButton> 
                 form_urlencoded::byte_serialize(fault.service_to_restart()?.as_str().as_bytes()).collect();
             link("Restart…", &format!("/restart#nodes={node}&service={service}"))
         }
-        Finding::MemoryFull(_) => link("Show services", "#tab=services"),
+        Finding::HighUsage(..) => link("Show services", "#tab=services"),
         Finding::AgentRolledBack(..) => {
             link("Read its log", &format!("/logs#node={node}&source=lucia-node-agent.service"))
         }

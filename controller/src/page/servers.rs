@@ -112,10 +112,11 @@ pub(crate) fn format_live_cells(row: &ServerRow, now: UnixTime) -> LiveNodeCells
         ("updates", checked.is_some_and(|updates| updates.count > 0)),
         ("security", checked.is_some_and(|updates| updates.security_count > 0)),
         ("reboot", updates.is_some_and(|updates| updates.restart_required)),
-        ("muted", line.muted_until.is_some()),
+        ("muted", !line.mutes.is_empty()),
     ];
     let ignored = ignored_disks(line, row.usage.as_ref()).into_iter().map(|(_, mount)| format!("disk {mount} ignored"));
-    let marks: Vec<_> = line.muted_until.map(|_| "muted".to_owned()).into_iter().chain(ignored).collect();
+    let muted = if line.muted_until.is_some() { "muted" } else { "partly muted" };
+    let marks: Vec<_> = line.mutes.first().map(|_| muted.to_owned()).into_iter().chain(ignored).collect();
     LiveNodeCells {
         name: line.hostname.to_string(),
         state: state.to_owned(),

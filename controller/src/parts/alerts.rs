@@ -8,32 +8,32 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use lucia_daemon::random;
+use lucia_people::api::alerts::kinds::AlertKind;
 use lucia_people::api::alerts::{
-    AlertsView, CONNECTOR_FRESH, ConnectorReport, MUTE_MAX, Mute, MuteView, ReceiverName, TestRequest,
+    AlertsView, CONNECTOR_FRESH, ConnectorReport, MUTE_MAX, MuteView, ReceiverName, TestRequest,
 };
+use lucia_people::api::host_api::NodeLine;
+use lucia_people::api::mutes::{AlertSelector, MUTED_ALERTS_MAX, Mute};
 use lucia_people::api::records::NodeRecord;
 use lucia_people::api::token::TokenSecret;
-use lucia_people::text::name_order::natural_sort_key;
 use lucia_proto::base::actions::AuditAction;
-use lucia_proto::base::bounded::{Label, Version};
+use lucia_proto::base::bounded::{Label, Text, Version};
 use lucia_proto::base::code::Code;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::TOKEN_CALLS_PER_SOURCE;
-use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::{Clock, UnixTime};
-use lucia_proto::node::phase::MachinePhase;
 use subtle::ConstantTimeEq as _;
 
 use super::audit::{Audit, AuditedChange, Requester};
+use super::fleet::Fleet;
 use super::foundation::Foundation;
-use super::journal::JournalStore;
 use super::people::People;
 use crate::lock::lock;
 use crate::refusal::{Refusal, error_chain};
 use crate::source::SourceRateLimiter;
 use crate::store::results::DELETED_AT_ONCE;
-use crate::store::table::{CachedTable, ConnectorRow, MuteRow};
+use crate::store::table::{CachedTable, ConnectorRow, MuteRow, StoredMute};
 
 /// A test that the connector has not fetched by then is forgotten, since its owner no longer waits.
 const TEST_LIFETIME: Duration = Duration::from_secs(60);
@@ -43,8 +43,8 @@ pub struct Alerts {
     clock: Arc<dyn Clock>,
     /// When the controller started, since boot.
     started: Duration,
-    journal: Arc<JournalStore>,
     audit: Arc<Audit>,
+    fleet: Arc<Fleet>,
     people: Arc<People>,
     /// Has one row, unless a backup was copied over it; then the newest counts.
     credentials: Mutex<CachedTable<ConnectorRow>>,
@@ -80,18 +80,19 @@ impl Alerts {
     pub(super) fn new(
         foundation: &Foundation,
         audit: Arc<Audit>,
+        fleet: Arc<Fleet>,
         people: Arc<People>,
         credentials: CachedTable<ConnectorRow>,
         mutes: CachedTable<MuteRow>,
     ) -> Self {
-        let Foundation { clock, journal, .. } = foundation.clone();
+        let clock = Arc::clone(&foundation.clock);
         let newest = credentials.rows().iter().max_by_key(|(_, row)| row.added_at).map(|(hash, _)| *hash);
         let (credentials, mutes) = (Mutex::new(credentials), Mutex::new(mutes));
         Self {
             started: clock.since_boot(),
             clock,
-            journal,
             audit,
+            fleet,
             people,
             credentials,
             token_sha256: Mutex::new(newest),
@@ -178,15 +179,9 @@ impl Alerts {
         state.fresh_report(self.clock.since_boot()).and_then(|_| state.records.get(node)).cloned().unwrap_or_default()
     }
 
-    /// Returns the connector's report and the mutes.
+    /// Returns the connector's report, without mutes.
     pub(super) fn view(&self) -> AlertsView {
         let now = self.clock.now();
-        let mute = |(id, row): (&NodeId, &MuteRow)| {
-            let (hostname, muted_by) = (self.hostname_of(id).ok()?, row.muted_by.clone());
-            (row.until > now).then(|| Mute { node_id: id.clone(), hostname, until: row.until, muted_by })
-        };
-        let mut mutes: Vec<_> = lock(&self.mutes).rows().iter().filter_map(mute).collect();
-        mutes.sort_by_cached_key(|mute| natural_sort_key(mute.hostname.as_str()));
         let (connector, state) = (self.token_sha256(), lock(&self.connector));
         AlertsView {
             server_time: now,
@@ -194,7 +189,7 @@ impl Alerts {
             seen_at: state.seen.map(|(at, _)| at),
             report: state.fresh_report(self.clock.since_boot()).cloned(),
             unsent: None,
-            mutes: mutes.into_iter().collect(),
+            mutes: Default::default(),
         }
     }
 
@@ -213,51 +208,70 @@ impl Alerts {
         })
     }
 
-    /// Mutes a node from now on, in place of any earlier mute. A zero span ends its mute.
+    /// Mutes some or all alerts of a node from now on, in place of an earlier mute of the same. A zero span ends that
+    /// mute, and without `only` all of the node's.
     ///
     /// # Errors
-    /// `unknown_node`; `invalid_onboarding_request` beyond 30 days; `persistence_failed`.
-    pub fn mute(&self, node: &NodeId, span: Duration, requester: &Requester) -> Result<MuteView, Refusal> {
-        let until = (!span.is_zero()).then(|| self.clock.now().plus(span));
+    /// `unknown_node`; `invalid_onboarding_request` beyond 30 days, for an unknown alert or for too many mutes;
+    /// `persistence_failed`.
+    pub fn mute(
+        &self,
+        node: &NodeId,
+        only: Option<AlertSelector>,
+        span: Duration,
+        requester: &Requester,
+    ) -> Result<MuteView, Refusal> {
+        let now = self.clock.now();
+        let until = (!span.is_zero()).then(|| now.plus(span));
         let action = if until.is_some() { AuditAction::AlertsMuted } else { AuditAction::AlertsUnmuted };
+        let about = only.as_ref().and_then(|only| Text::from_str_lossy(only.as_str()));
+        let audited = AuditedChange { until, about, ..AuditedChange::new(action, Some(node.clone())) };
         let mut table = lock(&self.mutes);
-        self.audit.run_audited(
-            requester,
-            &AuditedChange { until, ..AuditedChange::new(action, Some(node.clone())) },
-            || {
-                let hostname = self.hostname_of(node)?;
-                if span > MUTE_MAX {
-                    return Err(Refusal::invalid_input("A mute can last at most 30 days."));
-                }
-                let muted_by = Label::from_str_lossy(&requester.to_event_actor().to_string())
-                    .ok_or_else(|| Refusal::invalid_input("The caller has no name."))?;
-                let written = match until {
-                    Some(until) => table.put(node.clone(), MuteRow { schema_version: Version, until, muted_by }),
-                    None => table.delete(node),
-                };
-                written.map_err(Refusal::persistence_failed)?;
-                Ok(MuteView { hostname, until })
-            },
-        )
+        self.audit.run_audited(requester, &audited, || {
+            let hostname = self.fleet.managed_hostname(node)?;
+            if span > MUTE_MAX {
+                return Err(Refusal::invalid_input("A mute can last at most 30 days."));
+            }
+            let checked = only.as_ref().map_or(Ok(()), AlertKind::check_selector);
+            checked.map_err(|why| Refusal::invalid_input(format!("only: {why}.")))?;
+            let muted_by = Label::from_str_lossy(&requester.to_event_actor().to_string())
+                .ok_or_else(|| Refusal::invalid_input("The caller has no name."))?;
+            let mut mutes: Vec<_> = table.rows().get(node).into_iter().flat_map(|row| row.active(now)).collect();
+            mutes.retain(|mute| mute.only != only && (only.is_some() || until.is_some()));
+            mutes.extend(until.map(|until| StoredMute { only: only.clone(), until, muted_by }));
+            if mutes.iter().filter(|mute| mute.only.is_some()).count() > MUTED_ALERTS_MAX {
+                let message = format!("At most {MUTED_ALERTS_MAX} alerts of a node can be muted one by one.");
+                return Err(Refusal::invalid_input(message));
+            }
+            let written =
+                if mutes.is_empty() { table.delete(node) } else { table.put(node.clone(), MuteRow::new(mutes)) };
+            written.map_err(Refusal::persistence_failed)?;
+            Ok(MuteView { hostname, only, until })
+        })
     }
 
-    /// Returns when the node's mute expires, if it is muted.
-    pub(super) fn muted_until(&self, node: &NodeId, now: UnixTime) -> Option<UnixTime> {
-        lock(&self.mutes).rows().get(node).map(|row| row.until).filter(|until| *until > now)
+    /// Returns the mutes that owners have set for a node.
+    pub(super) fn mutes_of(&self, node: &NodeLine, now: UnixTime) -> Vec<Mute> {
+        let mute = |StoredMute { only, until, muted_by }| Mute {
+            node_id: node.node_id.clone(),
+            hostname: node.hostname.clone(),
+            only,
+            until,
+            muted_by,
+            order: None,
+        };
+        lock(&self.mutes).rows().get(&node.node_id).into_iter().flat_map(|row| row.active(now)).map(mute).collect()
     }
 
-    fn hostname_of(&self, node: &NodeId) -> Result<Hostname, Refusal> {
-        let journal = self.journal.snapshot();
-        let machine = journal.machine(node).filter(|machine| machine.phase == MachinePhase::Managed);
-        machine.and_then(|machine| machine.hostname.clone()).ok_or_else(|| Refusal::unknown_node(node))
-    }
-
-    /// Deletes the mutes that have expired.
+    /// Deletes the mutes that have expired, and those of removed nodes.
     pub(super) fn tick(&self) {
         let (mut table, now) = (lock(&self.mutes), self.clock.now());
-        let expired = table.rows().iter().filter(|(_, row)| row.until <= now).map(|(node, _)| node.clone());
-        let expired: Vec<NodeId> = expired.take(DELETED_AT_ONCE).collect();
-        if let Err(error) = table.update(&expired, Vec::new()) {
+        let ended = table
+            .rows()
+            .iter()
+            .filter(|(node, row)| row.active(now).next().is_none() || !self.fleet.contains_node(node));
+        let ended: Vec<NodeId> = ended.map(|(node, _)| node.clone()).take(DELETED_AT_ONCE).collect();
+        if let Err(error) = table.update(&ended, Vec::new()) {
             tracing::warn!("cannot delete an expired mute: {}", error_chain(&*error));
         }
     }

@@ -1,6 +1,6 @@
 //! The controller's logic, in parts: `challenges`, `verifier`, `journal`, `audit`, `fleet`, `people`, `enrollment`,
 //! `long_polls`, `labels`, `removals`, `orders`, `packages`, `jobs`, `join_tokens`, `provisioning`, `registration`,
-//! `scripts`, `history`, `alerts`, `failover`, `maintenance`. Each owns its locks and tables and calls only parts
+//! `scripts`, `history`, `thresholds`, `alerts`, `failover`, `maintenance`. Each owns its locks and tables and calls only parts
 //! before it, so a thread that holds one part's lock may only lock earlier parts.
 //!
 //! Methods that change the journal or use the enrollment queue block on the database, so they must be called where blocking
@@ -33,13 +33,13 @@ mod removals;
 mod scripts;
 #[cfg(test)]
 pub(crate) mod tests;
+mod thresholds;
 mod verifier;
 mod view;
 
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use lucia_people::api::thresholds::Thresholds;
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::time::Clock;
@@ -59,6 +59,7 @@ use crate::store::open::{SqliteSite, open_postgres_exclusively};
 use crate::store::results::ResultStore;
 use crate::store::site::SiteState;
 use crate::store::table::CachedTable;
+use crate::store::thresholds::ThresholdStore;
 use fleet::AcceptedHeartbeat;
 use foundation::Foundation;
 use journal::CONTROLLER;
@@ -91,6 +92,7 @@ pub use readings::Readings;
 pub use registration::{PlainTokens, Registration};
 pub use removals::Removals;
 pub use scripts::SavedScripts;
+pub use thresholds::FleetThresholds;
 pub use verifier::{Verifier, read_root_certificate};
 pub use view::FleetReadings;
 
@@ -115,11 +117,11 @@ pub struct Parts {
     pub removals: Removals,
     pub scripts: SavedScripts,
     pub history: UsageHistory,
+    pub thresholds: FleetThresholds,
     pub alerts: Alerts,
     pub failover: Failover,
     /// The site's CAs and backups.
     pub maintenance: Maintenance,
-    thresholds: Thresholds,
 }
 
 /// A database that this process may write, with what depends on its kind.
@@ -257,9 +259,12 @@ impl Parts {
         );
         let scripts = SavedScripts::new(Arc::clone(&clock), Arc::clone(&audit), CachedTable::open(&store)?);
         let history = UsageHistory::new(&foundation, Arc::clone(&fleet), config.history_days);
+        let rules = ThresholdStore::open(&store)?;
+        let thresholds = FleetThresholds::new(Arc::clone(&audit), Arc::clone(&fleet), config.thresholds.clone(), rules);
         let alerts = Alerts::new(
             &foundation,
             Arc::clone(&audit),
+            Arc::clone(&fleet),
             Arc::clone(&people),
             CachedTable::open(&store)?,
             CachedTable::open(&store)?,
@@ -290,10 +295,10 @@ impl Parts {
             removals,
             scripts,
             history,
+            thresholds,
             alerts,
             failover,
             maintenance,
-            thresholds: config.thresholds,
         })
     }
 
@@ -363,6 +368,7 @@ impl Parts {
         self.join_tokens.tick();
         self.provisioning.tick();
         self.registration.tick();
+        self.thresholds.tick();
         self.alerts.tick();
         self.audit.tick();
         self.fleet.write_due_records();

@@ -12,8 +12,10 @@ use lucia_people::api::alerts::{AlertNode, AlertsView, UnsentAlert};
 use lucia_people::api::connector::{FleetSnapshot, NODE_FINDINGS_MAX, NodeSnapshot};
 use lucia_people::api::host_api::{Message, NodeLine, NodeView, NodesView, OnboardingView, PendingRemoval};
 use lucia_people::api::join_tokens::JoinTokensView;
-use lucia_people::api::thresholds::Thresholds;
+use lucia_people::api::mutes::Mute;
+use lucia_people::api::thresholds::AppliedThreshold;
 use lucia_people::diagnosis::disks::ignore_keys;
+use lucia_people::diagnosis::usage::{current_value, watched_levels};
 use lucia_people::diagnosis::{Diagnosis, DiagnosisInput, Finding, describe_removed_node, refused_orders_by_node};
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
@@ -23,6 +25,7 @@ use lucia_proto::node::liveness::Liveness;
 
 use super::Parts;
 use super::fleet::{RowWithReport, ServerRow};
+use super::orders::RebootJob;
 use crate::refusal::Refusal;
 
 /// What needs attention in the whole fleet, and what each node reports.
@@ -107,7 +110,14 @@ impl Parts {
         };
         let (mut view, report) = self.fleet.node_view_and_orders_report(id).map_err(explain_removal)?;
         self.enrollment.fill_certificate_request_states(std::iter::once(&mut view.node), self.clock.now());
-        self.fill_settings_and_conflicts(&mut view.node, view.server_time);
+        self.fill_settings_and_conflicts(&mut view.node);
+        self.fill_mutes(&mut view.node, self.orders.reboot_jobs().get(id), view.server_time);
+        let levels = watched_levels(&view.node, view.samples.last(), view.usage.as_ref());
+        let with_value = |applied: &AppliedThreshold| AppliedThreshold {
+            value: current_value(&view.node, &levels, applied.threshold.measure),
+            ..applied.clone()
+        };
+        view.thresholds = self.thresholds.for_node(id, &self.labels.for_node(id)).iter().map(with_value).collect();
         view.records = self.alerts.records_of(id);
         view.earlier_means = self.history.last_hour_before_start(id);
         view.orders = report.map(|report| self.orders.node_order_status(id, &report, &self.labels.for_node(id)));
@@ -124,8 +134,11 @@ impl Parts {
         // `why` uses the newest orders.
         let mut orders =
             self.orders.list_drafts(None).map(|view| refused_orders_by_node(&view.drafts)).unwrap_or_default();
+        let reboots = self.orders.reboot_jobs();
         let with_orders = |(mut row, report): RowWithReport| {
-            self.fill_settings_and_conflicts(&mut row.line, now);
+            self.fill_settings_and_conflicts(&mut row.line);
+            let reboot = reboots.get(&row.line.node_id);
+            self.fill_mutes(&mut row.line, reboot, now);
             let id = &row.line.node_id;
             row.orders = report.map(|report| self.orders.node_order_status(id, &report, &self.labels.for_node(id)));
             row.refused = orders.remove(id).unwrap_or_default();
@@ -136,22 +149,41 @@ impl Parts {
         servers
     }
 
-    /// Every node by hostname. Does not lock the book of orders.
+    /// Every node by hostname, without its mutes. Does not lock the book of orders.
     pub(super) fn server_rows_without_orders(&self) -> impl Iterator<Item = ServerRow> {
-        let now = self.clock.now();
         self.fleet.server_rows_with_order_reports().into_iter().map(move |(mut row, _)| {
-            self.fill_settings_and_conflicts(&mut row.line, now);
+            self.fill_settings_and_conflicts(&mut row.line);
             row
         })
     }
 
-    fn fill_settings_and_conflicts(&self, node: &mut NodeLine, now: UnixTime) {
-        node.ignored_disks = ignore_keys(&self.labels.for_node(&node.node_id));
-        node.thresholds = Some(self.thresholds).filter(|set| *set != Thresholds::default());
+    fn fill_mutes(&self, node: &mut NodeLine, reboot: Option<&RebootJob>, now: UnixTime) {
+        let reboot = reboot.and_then(|job| job.mute(node, self.fleet.booted_at(&node.node_id), now));
+        node.mutes = self.alerts.mutes_of(node, now).into_iter().chain(reboot).collect();
+        node.muted_until = node.mutes.iter().filter(|mute| mute.only.is_none()).map(|mute| mute.until).max();
+    }
+
+    /// Every mute, by its node's name.
+    fn mutes(&self) -> Vec<Mute> {
+        let (now, reboots) = (self.clock.now(), self.orders.reboot_jobs());
+        let of_node = |mut node: NodeLine| {
+            let reboot = reboots.get(&node.node_id);
+            self.fill_mutes(&mut node, reboot, now);
+            node.mutes.to_vec()
+        };
+        self.fleet.node_lines(now).into_iter().flat_map(of_node).collect()
+    }
+
+    fn fill_settings_and_conflicts(&self, node: &mut NodeLine) {
+        let labels = self.labels.for_node(&node.node_id);
+        node.ignored_disks = ignore_keys(&labels);
+        let applied = self.thresholds.for_node(&node.node_id, &labels);
+        let thresholds = applied.iter().map(|applied| applied.threshold);
+        node.changed_thresholds = thresholds.filter(|threshold| *threshold != threshold.measure.built_in()).collect();
+        node.trends = self.fleet.usage_trends(node);
         node.record_conflicts = self.alerts.records_of(&node.node_id);
         node.record_conflicts.retain(|record| record.state.needs_attention());
         node.unprovisioned = self.provisioning.last_reason(&node.node_id);
-        node.muted_until = self.alerts.muted_until(&node.node_id, now);
         let id = &node.node_id;
         node.removal =
             self.fleet.with_registered(id, |node| node.removal.clone()).flatten().map(|removal| PendingRemoval {
@@ -179,7 +211,7 @@ impl Parts {
 
     /// Returns the connector's report or, without one, the findings that it would make alerts of. Blocks on the disk.
     pub fn alerts_view(&self) -> AlertsView {
-        let view = self.alerts.view();
+        let view = AlertsView { mutes: self.mutes().into_iter().collect(), ..self.alerts.view() };
         if view.report.is_some() {
             return view;
         }
@@ -212,7 +244,7 @@ impl Parts {
                 .filter(|it| !is_silent || it.name == AlertKind::CertificateExpired.name());
             let listed = findings.by_ref().take(NODE_FINDINGS_MAX).collect();
             // A finding that does not fit has not ended.
-            let undetermined = undetermined_kinds(line, row.usage.as_ref(), updates, &diagnosis);
+            let undetermined = undetermined_kinds(line, row.sample.as_ref(), row.usage.as_ref(), updates, &diagnosis);
             let undetermined: BTreeSet<_> =
                 undetermined.into_iter().map(AlertKind::name).chain(findings.map(|it| it.name)).collect();
             let snapshot = NodeSnapshot {
@@ -223,6 +255,7 @@ impl Parts {
                 last_seen_at: line.last_seen_at,
                 frozen: line.frozen,
                 muted: line.muted_until.is_some(),
+                muted_alerts: line.mutes.iter().filter_map(|mute| mute.only.clone()).collect(),
                 address: line.address,
                 local_address: row.interface.as_ref().map(|interface| interface.address),
                 mac_address: row.interface.as_ref().and_then(|interface| interface.mac_address.clone()),

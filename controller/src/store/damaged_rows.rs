@@ -13,6 +13,7 @@ use super::sql::Connection;
 use super::table::{
     AddressesRow, AnnouncementRow, ConnectorRow, LabelsRow, MuteRow, PlainTokenRow, ScriptRow, StatesRow,
 };
+use super::thresholds::THRESHOLDS;
 use super::tokens::TOKENS;
 
 /// Looks at everything but the journal and the audit log. Damaged results and history stop nothing.
@@ -33,6 +34,7 @@ pub(super) fn find_damaged_rows(connection: &mut Connection) -> Vec<StoreError> 
     let mut faults: Vec<_> = tables.iter().flat_map(|find_damaged| find_damaged(connection)).collect();
     faults.extend(load_passkeys(connection).err());
     faults.extend(TOKENS.read(connection).err());
+    faults.extend(THRESHOLDS.read(connection).err());
     faults.extend(ENCRYPTION_KEYS.read(connection).err());
     faults.extend(ROSTER_MARK.read(connection).err());
     faults.extend(read_barred_keys(connection).err());

@@ -31,7 +31,9 @@ pub(crate) mod samples;
 pub(crate) mod site;
 pub(crate) mod sql;
 pub(crate) mod table;
+pub(crate) mod thresholds;
 pub(crate) mod tokens;
+pub(crate) mod trends;
 
 mod audit_log;
 mod damaged_rows;

@@ -7,8 +7,9 @@ use std::sync::Arc;
 use lucia_daemon::failure::Failure;
 use lucia_people::api::announcements::{ANNOUNCEMENTS_MAX, AnnouncedText, AnnouncementApproval, PLAIN_TOKENS_MAX};
 use lucia_people::api::labels::Labels;
+use lucia_people::api::mutes::{AlertSelector, NODE_MUTES_MAX};
 use lucia_people::api::scripts::{SCRIPTS_MAX, ScriptName};
-use lucia_proto::base::bounded::{Label, Version};
+use lucia_proto::base::bounded::{Label, List, Version};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::{
@@ -92,17 +93,45 @@ impl Document for AddressesRow {
     const ROWS_MAX: usize = 4 * OWNERS_MAX;
 }
 
+/// The mutes of one node. Format 1 has only that of all its alerts.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub(crate) struct MuteRow {
-    pub(crate) schema_version: Version<1>,
+    schema_version: u64,
+    #[serde(default, skip_serializing)]
+    until: Option<UnixTime>,
+    #[serde(default, skip_serializing)]
+    muted_by: Option<Label>,
+    #[serde(default)]
+    mutes: List<StoredMute, NODE_MUTES_MAX>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub(crate) struct StoredMute {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) only: Option<AlertSelector>,
     pub(crate) until: UnixTime,
     pub(crate) muted_by: Label,
 }
 
+impl MuteRow {
+    pub(crate) fn new(mutes: Vec<StoredMute>) -> Self {
+        Self { schema_version: Self::KIND.format, until: None, muted_by: None, mutes: mutes.into_iter().collect() }
+    }
+
+    /// Returns those that have not expired.
+    pub(crate) fn active(&self, now: UnixTime) -> impl Iterator<Item = StoredMute> {
+        let whole = self.until.zip(self.muted_by.clone());
+        let whole = whole.map(|(until, muted_by)| StoredMute { only: None, until, muted_by });
+        whole.into_iter().chain(self.mutes.iter().cloned()).filter(move |mute| mute.until > now)
+    }
+}
+
 impl Document for MuteRow {
     type Key = NodeId;
-    const KIND: DocumentKind = DocumentKind::new(Table::Mutes, 1024, "the node is not muted");
+    const KIND: DocumentKind =
+        DocumentKind { format: 2, ..DocumentKind::new(Table::Mutes, NODE_MUTES_MAX * 2048, "the node is not muted") };
     const ROWS_MAX: usize = 2 * MACHINES_MAX;
 }
 

@@ -1,4 +1,4 @@
-//! The connector's token and calls, mutes, and the page of alerts.
+//! The connector's token and calls, mutes, thresholds, and the page of alerts.
 
 use std::time::Duration;
 
@@ -8,6 +8,7 @@ use lucia_people::api::alerts::{AlertsView, MuteView};
 use lucia_people::api::audit::AuditView;
 use lucia_people::api::calls::{Access, PeopleCall};
 use lucia_people::api::connector::FleetSnapshot;
+use lucia_people::api::thresholds::{ThresholdRule, ThresholdSource, ThresholdsView};
 use lucia_people::api::token::TokenSecret;
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::digest::Digest;
@@ -150,6 +151,16 @@ fn mutes_expire_and_are_audited() {
 }
 
 #[test]
+fn only_owners_set_thresholds() {
+    let (site, world) = site_with_owners();
+    let set = |person| call(&site, person, "POST", PeopleCall::SetThresholds.path(), r#"{"set":["cpu=off"]}"#).code();
+    let count =
+        || call(&site, &world.victor, "GET", PeopleCall::Thresholds.path(), "").read::<ThresholdsView>().rules.len();
+    assert_eq!((set(&world.victor).as_str(), count()), ("role_required", 0));
+    assert_eq!((set(&world.alice).as_str(), count()), ("200", 1));
+}
+
+#[test]
 fn snapshot_has_findings_by_the_thresholds_and_both_addresses() {
     let site = Site::with_settings("[thresholds]\ndisk-percent = 70\n", Timeouts::default());
     let (node, token) = (Machine::managed(&site, 7), connect(&site, 1));
@@ -189,7 +200,7 @@ mod system {
     use super::*;
 
     #[test]
-    fn page_shows_alerts_and_tests_and_mutes() {
+    fn page_shows_alerts_and_tests_mutes_and_sets_thresholds() {
         let axe = load_axe();
         let (site, world) = site_with_owners();
         let (node, token, browser) = (Machine::managed(&site, 7), connect(&site, 1), Browser::new(&site));
@@ -210,5 +221,39 @@ mod system {
         assert!(browser.is_true("!window.hacked && !document.querySelector('main img, main script')"));
         browser.click("[data-act=unmute]");
         browser.wait_for_text("no longer muted");
+
+        let rules = || {
+            let view: ThresholdsView = site.operator_call("GET", PeopleCall::Thresholds.path(), "").read();
+            let line =
+                |rule: &ThresholdRule| rule.thresholds.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ");
+            view.rules.iter().map(|rule| (rule.source(), line(rule))).collect::<Vec<_>>()
+        };
+        let save = |field: &str, text: &str| {
+            browser.type_in(field, text);
+            browser.click("#thresholds-form [type=submit]");
+        };
+        browser.click("[data-act=edit-thresholds]");
+        browser.click("#thresholds-scope [value=label]");
+        browser.type_in("#thresholds-label", "role=db");
+        browser.type_in("#thresholds-disk", "97");
+        save("#thresholds-cpu", "90/15");
+        browser.wait_for_element("#thresholds-cpu[aria-invalid]");
+        take_screenshots(&browser, "thresholds");
+        assert_eq!(findings_now(&browser, &axe), json!([]));
+        save("#thresholds-cpu", "m");
+        browser.wait_for_text("90 % for 15 min");
+        // Two backspaces empty the field, which removes its threshold.
+        browser.click("[data-scope='role=db']");
+        save("#thresholds-disk", "\u{e003}\u{e003}");
+        browser.wait_for_element("tr[data-cpu]:not([data-disk])");
+        browser.go(&format!("/servers/{}", node.id()));
+        browser.open_tab("settings");
+        browser.click("[href^='/alerts#thresholds']");
+        browser.wait_for_element("#thresholds-dialog[open]");
+        save("#thresholds-swap", "off");
+        browser.wait_for_element("tr[data-swap]");
+        let expected =
+            [(ThresholdSource::Label, "cpu=90/15m".to_owned()), (ThresholdSource::Node, "swap=off".to_owned())];
+        assert_eq!(rules(), expected);
     }
 }

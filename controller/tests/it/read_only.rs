@@ -49,7 +49,7 @@ fn own_path(session: &TestOwner) -> String {
 
 #[test]
 fn read_only_sessions_reach_only_their_scope() {
-    const ALWAYS: &str = "Onboarding Status Nodes Agents Node Events Me Roster Trust Drafts StateOrders Draft Progress \
+    const ALWAYS: &str = "Onboarding Status Thresholds Nodes Agents Node Events Me Roster Trust Drafts StateOrders Draft Progress \
         Ask:services Ask:containers Updates History Rollout Labels Sessions Passkeys Tokens Audit Acts States Alerts Stacks \
         JoinTokens Metrics EncryptionKeys Schedules Packages PackageChanges";
     const WITH_LOGS: &str =

@@ -15,6 +15,7 @@ pub mod jobs;
 pub mod join_tokens;
 pub mod labels;
 pub mod maintenance;
+pub mod mutes;
 pub mod order_state;
 pub mod owner_api;
 pub mod packages;

@@ -9,6 +9,7 @@ pub mod node_status;
 mod readiness;
 mod removed;
 mod renaming;
+pub mod usage;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -22,8 +23,9 @@ use crate::api::records::NodeRecord;
 use crate::api::schedules::FailedRun;
 use crate::api::stacks::StackProblem;
 use crate::api::states::StateLine;
-use crate::api::thresholds::Thresholds;
+use crate::api::thresholds::{Measure, Threshold};
 use crate::diagnosis::disks::{ignore_label, is_ignored, percent_used, watched_disks};
+use crate::diagnosis::usage::watched_levels;
 use crate::text::display::describe_refusal_fix;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::{HEARTBEAT_FRESH, LEAF_BACKDATE, LEAF_LIFETIME};
@@ -81,16 +83,16 @@ pub enum Finding {
     DiskFull(Hostname, MountPoint, u64),
     /// This many of a file system's inodes are used, in percent.
     InodesFull(Hostname, MountPoint, u64),
+    /// A file system will be full after this time, at its present rate.
+    DiskFilling(Hostname, MountPoint, Duration),
     /// Its agent cannot measure this file system.
     DiskUnmeasured(Hostname, MountPoint),
     /// It has more full or unmeasured file systems than a heartbeat lists.
     MoreDisks(Hostname),
     /// Its agent can no longer read its usage.
     UsageUnknown,
-    /// Its memory is this full, in percent.
-    MemoryFull(u64),
-    /// Its CPU is this hot, in degrees Celsius.
-    Hot(f64),
+    /// A measure other than a disk has met its threshold, and now has this value.
+    HighUsage(Hostname, Threshold, u32),
     /// Orders for it are paused, with the reason and the fix.
     NoOrders(Readiness, String),
     /// The fleet knows it by the first name, but it reports the second.
@@ -188,6 +190,14 @@ impl fmt::Display for Finding {
                 escape(mount.as_str()),
                 ignore_label(mount.as_str())
             ),
+            Self::DiskFilling(name, mount, left) => write!(
+                f,
+                "its disk {} will be full in about {} at the rate of the last hour. Find what is writing to it, or free \
+                 some space. If it fills by design, run: luciactl nodes label {name} {}",
+                escape(mount.as_str()),
+                format_time_to_fill(*left),
+                ignore_label(mount.as_str())
+            ),
             Self::DiskUnmeasured(name, mount) => write!(
                 f,
                 "its disk {} cannot be measured, usually because it is below another user's private directory or another mount. Also \
@@ -219,10 +229,18 @@ impl fmt::Display for Finding {
                 write!(f, "its {} record: {}", record.kind, escape(&record.explain().unwrap_or_default()))
             }
             Self::UpdateStalled(what) => write!(f, "its update is stuck: {what}"),
-            Self::MemoryFull(percent) => {
-                write!(f, "its memory is {percent} % full. Check which processes are using it")
+            Self::HighUsage(name, threshold, value) => {
+                let (state, hint) = match threshold.measure {
+                    Measure::Cpu => (format!("CPU is {value} % busy"), "which processes are using it"),
+                    Measure::Load => (format!("load is {value}"), "which processes wait for the CPU or a disk"),
+                    Measure::Temperature => (format!("CPU is at {value} °C"), "its fans and its load"),
+                    measure @ (Measure::Memory | Measure::Swap | Measure::Disk) => {
+                        (format!("{measure} is {value} % full"), "which processes are using it")
+                    }
+                };
+                let threshold = threshold.describe();
+                write!(f, "its {state}. Check {hint}. The threshold is {threshold}; see luciactl alerts rules {name}")
             }
-            Self::Hot(celsius) => write!(f, "its CPU is at {celsius:.0} °C. Check its fans and its load"),
             Self::NoOrders(_, why) => f.write_str(why),
             Self::OtherName(name, other) => write!(
                 f,
@@ -305,9 +323,24 @@ impl Finding {
                 format!("disk {} {percent} % of inodes used", escape(mount.as_str()))
             }
             Self::DiskUnmeasured(_, mount) => format!("disk {} not measured", escape(mount.as_str())),
-            Self::MemoryFull(percent) => format!("memory {percent} % full"),
-            Self::Hot(celsius) => format!("{celsius:.0} °C"),
+            Self::DiskFilling(_, mount, left) => {
+                format!("disk {} full in {}", escape(mount.as_str()), format_time_to_fill(*left))
+            }
+            Self::HighUsage(_, Threshold { measure, .. }, value) => match measure {
+                Measure::Cpu => format!("CPU {value} % busy"),
+                Measure::Load => format!("load {value}"),
+                Measure::Memory | Measure::Swap | Measure::Disk => format!("{measure} {value} % full"),
+                Measure::Temperature => format!("{value} °C"),
+            },
         }
+    }
+}
+
+/// An estimate has no more than one unit.
+fn format_time_to_fill(left: Duration) -> String {
+    match left.as_secs() {
+        seconds @ 0..3600 => format!("{} min", seconds.div_ceil(60)),
+        seconds => format!("{} h", (seconds + 1800) / 3600),
     }
 }
 
@@ -396,23 +429,31 @@ pub fn describe_agent_trial(node: &NodeLine, drafts: &[DraftLine], now: UnixTime
 /// A disk stays full while its node is off, so those findings need no recent sample.
 fn usage_findings(node: &NodeLine, sample: Option<&Sample>, usage: Option<&UsageDetail>) -> Vec<Finding> {
     let (name, mut found) = (|| node.hostname.clone(), Vec::new());
-    let Thresholds { disk_percent, memory_percent, temperature_celsius } = node.thresholds.unwrap_or_default();
-    let full = |share: Option<u64>| share.filter(|share| *share >= disk_percent.into());
+    let mut high = watched_levels(node, sample, usage);
+    high.retain(|level| level.is_finding(node));
+    let threshold = node.threshold(Measure::Disk);
     for disk in watched_disks(node, sample, usage) {
-        let space = full(percent_used(disk.total_bytes, disk.available_bytes));
-        found.extend(space.map(|percent| Finding::DiskFull(name(), disk.mount.clone(), percent)));
-        let inodes = full(disk.inodes_percent.map(u64::from));
-        found.extend(inodes.map(|percent| Finding::InodesFull(name(), disk.mount, percent)));
+        if high.iter().any(|level| level.mount.as_ref() == Some(&disk.mount)) {
+            let full = |share: Option<u64>| share.filter(|share| threshold.level.is_some_and(|it| *share >= it.into()));
+            let space = full(percent_used(disk.total_bytes, disk.available_bytes));
+            found.extend(space.map(|percent| Finding::DiskFull(name(), disk.mount.clone(), percent)));
+            let inodes = full(disk.inodes_percent.map(u64::from));
+            found.extend(inodes.map(|percent| Finding::InodesFull(name(), disk.mount.clone(), percent)));
+        }
+        let filling = node.trends.filling.iter().find(|filling| filling.mount == disk.mount);
+        let left =
+            filling.filter(|_| threshold.level.is_some() && node.state == Liveness::Online && !node.usage_unknown);
+        found.extend(
+            left.map(|it| Finding::DiskFilling(name(), disk.mount, Duration::from_secs(it.seconds_left.into()))),
+        );
     }
     let unmeasured = node.unmeasured_disks.iter().filter(|mount| !is_ignored(node, mount.as_str()));
     found.extend(unmeasured.map(|mount| match mount.as_str() {
         MORE_DISKS => Finding::MoreDisks(name()),
         _ => Finding::DiskUnmeasured(name(), mount.clone()),
     }));
-    let Some(sample) = sample else { return found };
-    let memory = percent_used(sample.memory_total_bytes, sample.memory_available_bytes);
-    found.extend(memory.filter(|share| *share >= memory_percent.into()).map(Finding::MemoryFull));
-    found.extend(sample.cpu_temperature_celsius.filter(|hot| *hot >= temperature_celsius.into()).map(Finding::Hot));
+    let others = high.iter().filter(|level| level.mount.is_none());
+    found.extend(others.map(|level| Finding::HighUsage(name(), node.threshold(level.measure), level.value)));
     found
 }
 

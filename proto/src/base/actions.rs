@@ -125,6 +125,8 @@ acts! {
     AlertsMuted = "alerts-muted", "Muted a node's alerts";
     /// A node's mute was ended early.
     AlertsUnmuted = "alerts-unmuted", "Unmuted a node's alerts";
+    /// An owner changed the thresholds of the fleet, a label or a node.
+    ThresholdsSet = "thresholds-set", "Changed thresholds";
     /// An owner requested a test message.
     AlertTested = "alert-tested", "Requested a test alert";
     /// A connector's token was accepted, in place of any other.

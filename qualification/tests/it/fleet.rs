@@ -77,3 +77,19 @@ fn lower_scrypt_cost(path: &std::path::Path) {
     assert!(output.status.success(), "{output:?}");
     std::fs::write(path, output.stdout).unwrap();
 }
+
+/// Mounts a small ext4 disk. Its loop device is freed with the mount.
+#[expect(clippy::disallowed_methods, reason = "the nodes have no mkfs.ext4, so this machine's is used")]
+pub(crate) fn mount_disk(server: &Node, mount: &str) {
+    let image = format!("var/tmp/{}.img", mount.replace('/', "-"));
+    let mut mkfs = std::process::Command::new("mkfs.ext4");
+    assert!(mkfs.args(["-q", "-N", "64"]).arg(server.root().join(&image)).arg("4M").status().unwrap().success());
+    sh(
+        server,
+        &format!(
+            "test -e /dev/loop-control || mknod /dev/loop-control c 10 237
+            for n in $(seq 0 63); do test -e /dev/loop$n || mknod /dev/loop$n b 7 $n; done
+            mkdir -p {mount} && mount -o loop /{image} {mount}"
+        ),
+    );
+}

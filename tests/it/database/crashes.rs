@@ -54,7 +54,7 @@ async fn change(world: &World, machine: &Machine, table: &str, number: u8) -> Op
             let (name, script) = (name.parse().unwrap(), Script::new(b"true").unwrap());
             parts.scripts.save(ScriptForm { name, interpreter: Interpreter::Sh, script, seen: None }, &by).is_ok()
         }
-        "mutes" => parts.alerts.mute(&node, Duration::from_secs(3600 + u64::from(number)), &by).is_ok(),
+        "mutes" => parts.alerts.mute(&node, None, Duration::from_secs(3600 + u64::from(number)), &by).is_ok(),
         "connector" => parts.alerts.replace_connector(Some(sha256), &by).is_ok(),
         "plain_tokens" => {
             let form = PlainTokenForm { name: name.parse().unwrap(), sha256, uses: 1, lifetime_seconds: 3600 };

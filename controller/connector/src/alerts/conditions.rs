@@ -8,6 +8,7 @@ use lucia_people::api::alerts::findings::AlertFinding;
 use lucia_people::api::alerts::kinds::{AlertKind, AlertName};
 use lucia_people::api::alerts::{Alert, AlertNode};
 use lucia_people::api::connector::{FleetSnapshot, NodeSnapshot};
+use lucia_people::api::mutes::AlertSelector;
 use lucia_people::diagnosis::Finding;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::HEARTBEAT_FRESH;
@@ -107,6 +108,7 @@ struct NodeFacts {
     is_gone: bool,
     is_silent: bool,
     is_muted: bool,
+    muted_alerts: Vec<AlertSelector>,
     undetermined: Vec<AlertName>,
     /// The names and subjects of its findings.
     subjects: Vec<(AlertName, String)>,
@@ -119,9 +121,11 @@ impl NodeFacts {
         let own = finding.subject.as_ref().map(|subject| subject.as_str());
         self.subjects.iter().any(|(name, subject)| {
             let is_narrower = own.is_none_or(|own| subject.strip_prefix(own).is_some_and(|rest| rest.starts_with(' ')));
-            let is_unmeasured = *name == AlertKind::DiskUnmeasured.name() && own == Some(subject);
+            let is_same_disk = |kind: AlertKind| *name == kind.name() && own == Some(subject);
             (is(&NARROWED_KINDS) && *name == finding.name && is_narrower)
-                || (is(&[AlertKind::DiskFull]) && is_unmeasured)
+                || (is(&[AlertKind::DiskFull, AlertKind::DiskFilling]) && is_same_disk(AlertKind::DiskUnmeasured))
+                // A disk that has filled up stops growing.
+                || (is(&[AlertKind::DiskFilling]) && is_same_disk(AlertKind::DiskFull))
         })
     }
 }
@@ -181,6 +185,7 @@ impl Observation {
                     is_gone: matches!(node.state, Liveness::Left | Liveness::Barred),
                     is_silent,
                     is_muted: node.muted,
+                    muted_alerts: node.muted_alerts.to_vec(),
                     undetermined: node.undetermined.to_vec(),
                     subjects: node
                         .findings
@@ -214,9 +219,11 @@ impl Observation {
         self.nodes.is_some() && alert.node.is_some() && self.facts_of(alert).is_none()
     }
 
-    /// Whether this alert's node, if it has one, is known not to be muted.
+    /// Whether this alert is known not to be muted.
     pub(crate) fn may_send(&self, alert: &Alert) -> bool {
-        alert.node.is_none() || self.facts_of(alert).is_some_and(|node| !node.is_muted)
+        let is_muted =
+            |node: &NodeFacts| node.is_muted || node.muted_alerts.iter().any(|only| alert.finding.is_selected_by(only));
+        alert.node.is_none() || self.facts_of(alert).is_some_and(|node| !is_muted(node))
     }
 
     fn facts_of(&self, alert: &Alert) -> Option<&NodeFacts> {
@@ -233,7 +240,7 @@ fn cut_off_condition(snapshot: &FleetSnapshot, delays: Delays, now: UnixTime) ->
         .nodes
         .iter()
         .filter(is_remote)
-        .filter_map(|node| Some((snapshot.server_time.since(node.last_seen_at?), node.muted)));
+        .filter_map(|node| Some((snapshot.server_time.since(node.last_seen_at?), node.is_silence_muted())));
     let (heard, mut silent): (Vec<_>, Vec<_>) = silences.partition(|(silence, _)| *silence < delays.silence());
     silent.retain(|(_, is_muted)| !is_muted);
     let (silence, _) = *silent.iter().min()?;

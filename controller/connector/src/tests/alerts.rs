@@ -315,6 +315,36 @@ fn only_a_problem_that_outlasts_its_mute_is_sent() {
 }
 
 #[test]
+fn mute_of_one_alert_lets_the_others_through() {
+    let mut world = AlertWorld::new(2);
+    let about =
+        |kind: AlertKind, mount| AlertFinding::new(kind, Some(mount), &format!("{kind} {mount}"), "text").unwrap();
+    let findings = [(AlertKind::DiskFull, "/srv"), (AlertKind::DiskFull, "/"), (AlertKind::DiskFilling, "/var")];
+    world.nodes[0].findings = findings.into_iter().map(|(kind, mount)| about(kind, mount)).collect();
+    for node in &mut world.nodes {
+        node.muted_alerts =
+            ["disk-full:/srv", "disk-filling", "offline"].iter().map(|it| it.parse().unwrap()).collect();
+    }
+    assert_eq!(world.run(HOUR), ["web-1: disk-full /"]);
+    world.silent = 2;
+    assert_eq!(world.run(HOUR), NOTHING, "not even that the site is cut off");
+    world.silent = 0;
+    world.run(MINUTE);
+    world.nodes[0].muted_alerts = Default::default();
+    assert_eq!(world.run(HOUR), ["web-1: disk-filling /var", "web-1: disk-full /srv"]);
+}
+
+#[test]
+fn disk_that_has_filled_up_has_not_recovered() {
+    let mut world = AlertWorld::new(1);
+    for (kind, count) in [(Some(AlertKind::DiskFilling), 1), (Some(AlertKind::DiskFull), 1), (None, 2)] {
+        world.nodes[0].findings =
+            kind.iter().filter_map(|kind| AlertFinding::new(*kind, Some("/srv"), "a", "b")).collect();
+        assert_eq!(world.run(HOUR).len(), count, "{kind:?}");
+    }
+}
+
+#[test]
 fn receivers_filter_by_severity_name_label_and_time() {
     let filters = [
         ("night", "quiet-hours = ['Sun 23:00-01:00', 'Tue-Sat 00:00-24:00']"),

@@ -1,20 +1,22 @@
-//! `alerts`: what the connector reports, test messages, mutes, and the connector's credential.
+//! `alerts`: what the connector reports, test messages, mutes, thresholds, and the connector's credential.
 
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use lucia_people::api::alerts::kinds::Severity;
+use lucia_people::api::alerts::kinds::{AlertKind, Severity};
 use lucia_people::api::alerts::{
-    ADD_RECEIVER, AlertRow, AlertsView, ConnectForm, ConnectorReport, Delivery, DeliveryState, MUTE_MAX, Mute,
-    MuteForm, MuteView, ReceiverName, ReceiverStatus, TestForm, TestRequest,
+    ADD_RECEIVER, AlertRow, AlertsView, ConnectForm, ConnectorReport, Delivery, DeliveryState, MUTE_MAX, MuteForm,
+    MuteView, ReceiverName, ReceiverStatus, TestForm, TestRequest,
 };
 use lucia_people::api::calls::PeopleCall;
+use lucia_people::api::mutes::{AlertSelector, Mute};
 use lucia_people::api::records::{NodeRecord, RecordState};
 use lucia_people::text::display::actor_display_name;
 use lucia_people::text::table::{PrintedRow, Screen, Tone, plain_cell, plain_cell_or, render_table_or_message};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::text::{escape, format_duration, parse_duration};
 
+use super::thresholds::{SetArgs, set_thresholds, show_rules};
 use crate::output::terminal::format_time;
 use crate::output::text::{format_time_left, wrapped};
 use crate::output::{as_list, print_note};
@@ -41,12 +43,13 @@ problems! {
     }
 }
 
-/// Show alerts, DNS records and DHCP reservations, or mute a node.
+/// Show alerts, DNS records and DHCP reservations, set thresholds, or mute a node.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   luciactl alerts
   luciactl alerts test phone
+  luciactl alerts set db-1 disk=97 cpu=90/15m
   luciactl alerts mute web-1 --for 2h
 
 To have alerts sent to you, run on the site's host:
@@ -64,12 +67,37 @@ enum AlertsVerb {
         /// The receiver's name in the connector's settings.
         name: ReceiverName,
     },
+    /// Set the usage at which nodes need attention.
+    ///
+    /// The measures are cpu, memory, swap and disk in percent, load, and temperature in °C. Each takes a level, LEVEL/TIME
+    /// for a level that must last, off, or default to remove it. Without a time, cpu and load must last 30m.
+    ///
+    /// A node's threshold wins over a label's, and that over the fleet's. Between labels, the rule with more labels wins,
+    /// and then the lower level.
+    #[command(
+        override_usage = "luciactl alerts set <NODES|--label KEY=VALUE|--all> <MEASURE=LEVEL>...",
+        after_help = "\
+Examples:
+  luciactl alerts set db-1 disk=97 cpu=90/15m
+  luciactl alerts set --label role=build cpu=off
+  luciactl alerts set --all swap=80/10m
+  luciactl alerts set db-1 disk=default"
+    )]
+    Set(SetArgs),
+    /// List the thresholds, or show which ones apply to a node.
+    #[command(after_help = "Examples:\n  luciactl alerts rules\n  luciactl alerts rules db-1")]
+    Rules {
+        /// The node's hostname, or a unique prefix of its id or code.
+        node: Option<String>,
+    },
     /// Send no new alerts about some nodes for a while.
     ///
     /// A problem that outlasts the mute is sent when it expires.
-    #[command(
-        after_help = "Examples:\n  luciactl alerts mute web-1 --for 2h\n  luciactl alerts mute --label rack=b --for 1d"
-    )]
+    #[command(after_help = "\
+Examples:
+  luciactl alerts mute web-1 --for 2h
+  luciactl alerts mute --label rack=b --for 1d
+  luciactl alerts mute web-1 --only disk-full:/srv --for 2d")]
     #[command(mut_group("NodeChoice", |nodes| nodes.required(true)), mut_arg("nodes", single_list))]
     Mute {
         #[command(flatten)]
@@ -77,11 +105,22 @@ enum AlertsVerb {
         /// How long, such as 30m, 2h or 7d. At most 30d.
         #[arg(long = "for", value_name = "TIME", value_parser = parse_mute)]
         seconds: u32,
+        /// Mute only the alerts of this name, or with NAME:SUBJECT one of them, such as disk-full:/srv. Can be repeated.
+        #[arg(long, value_name = "ALERT", value_parser = parse_selector)]
+        only: Vec<AlertSelector>,
     },
-    /// End the mute of some nodes.
-    #[command(after_help = "Example:\n  luciactl alerts unmute web-1")]
+    /// End the mutes of some nodes.
+    #[command(
+        after_help = "Examples:\n  luciactl alerts unmute web-1\n  luciactl alerts unmute web-1 --only disk-full:/srv"
+    )]
     #[command(mut_group("NodeChoice", |nodes| nodes.required(true)), mut_arg("nodes", single_list))]
-    Unmute(NodeChoice),
+    Unmute {
+        #[command(flatten)]
+        nodes: NodeChoice,
+        /// End only the mute that was given this --only. Can be repeated.
+        #[arg(long, value_name = "ALERT", value_parser = parse_selector)]
+        only: Vec<AlertSelector>,
+    },
     /// List each node's DNS record and DHCP reservation.
     #[command(after_help = "Example:\n  luciactl alerts records")]
     Records,
@@ -102,14 +141,21 @@ fn parse_mute(text: &str) -> Result<u32, &'static str> {
     span.and_then(|span| span.as_secs().try_into().ok()).ok_or("expected a time such as 30m, 2h or 7d, up to 30d")
 }
 
+fn parse_selector(text: &str) -> Result<AlertSelector, String> {
+    let selector = text.parse().map_err(|error| format!("expected {error}"))?;
+    AlertKind::check_selector(&selector).map(|()| selector)
+}
+
 pub(super) async fn run_alerts(session: &Session, args: AlertsArgs) -> Result<(), Failure> {
     let (client, out) = (&session.client, session.out);
     match args.verb {
         None => show_overview(session).await,
         Some(AlertsVerb::Records) => show_records(session).await,
         Some(AlertsVerb::Test { name }) => test_receiver(session, name).await,
-        Some(AlertsVerb::Mute { nodes, seconds }) => mute(session, &nodes, seconds).await,
-        Some(AlertsVerb::Unmute(nodes)) => mute(session, &nodes, 0).await,
+        Some(AlertsVerb::Set(args)) => set_thresholds(session, args).await,
+        Some(AlertsVerb::Rules { node }) => show_rules(session, node.as_deref()).await,
+        Some(AlertsVerb::Mute { nodes, seconds, only }) => mute(session, &nodes, only, seconds).await,
+        Some(AlertsVerb::Unmute { nodes, only }) => mute(session, &nodes, only, 0).await,
         Some(AlertsVerb::Connect { token_sha256 }) => {
             let view: AlertsView = client.post(PeopleCall::Connect, &"", &ConnectForm { token_sha256 }).await?;
             out.print(&view, || "The controller now accepts this connector, and no other.\n".to_owned())
@@ -166,17 +212,29 @@ async fn test_receiver(session: &Session, receiver: ReceiverName) -> Result<(), 
     Err(AlertsError::NoResult.into())
 }
 
-async fn mute(session: &Session, nodes: &NodeChoice, seconds: u32) -> Result<(), Failure> {
-    let mut views: Vec<MuteView> = Vec::new();
-    for node in nodes.select_for_reading(&session.client).await? {
-        views.push(session.client.post(PeopleCall::MuteNode, &node.node_id, &MuteForm { seconds }).await?);
-    }
-    if views.is_empty() {
+async fn mute(session: &Session, nodes: &NodeChoice, only: Vec<AlertSelector>, seconds: u32) -> Result<(), Failure> {
+    let selectors = if only.is_empty() { vec![None] } else { only.into_iter().map(Some).collect() };
+    let (mut views, nodes) = (Vec::<MuteView>::new(), nodes.select_for_reading(&session.client).await?);
+    if nodes.is_empty() {
         print_note("The fleet has no nodes.");
     }
-    let line = |view: &MuteView| match view.until {
-        Some(until) => format!("{} is muted until {until}.\n", view.hostname),
-        None => format!("Unmuted {}.\n", view.hostname),
+    for node in nodes {
+        for only in selectors.iter().cloned() {
+            match only.as_ref().filter(|_| seconds == 0 && node.mutes.iter().all(|mute| mute.only != only)) {
+                Some(only) => print_note(&format!("{} has no mute of only {only}.", node.hostname)),
+                None => {
+                    let form = MuteForm { seconds, only };
+                    views.push(session.client.post(PeopleCall::MuteNode, &node.node_id, &form).await?);
+                }
+            }
+        }
+    }
+    let line = |view: &MuteView| {
+        let only = view.only.as_ref().map(|only| format!("{} on ", escape(only.as_str()))).unwrap_or_default();
+        match view.until {
+            Some(until) => format!("{only}{} is muted until {until}.\n", view.hostname),
+            None => format!("Unmuted {only}{}.\n", view.hostname),
+        }
     };
     session.out.print(&as_list("nodes", &views), || views.iter().map(line).collect())
 }
@@ -220,7 +278,12 @@ fn format_report(view: &AlertsView, report: &ConnectorReport, screen: Screen) ->
     };
     let mute_row = |mute: &Mute| {
         let by = actor_display_name(mute.muted_by.as_str());
-        vec![plain_cell(&mute.hostname), plain_cell(format_time_left(now, mute.until)), plain_cell(by)]
+        vec![
+            plain_cell(&mute.hostname),
+            plain_cell(mute.describe_alerts()),
+            plain_cell(format_time_left(now, mute.until)),
+            plain_cell(by),
+        ]
     };
     let delivery_row = |delivery: &Delivery| {
         let tone = if delivery.state == DeliveryState::Delivered { Tone::Good } else { Tone::Bad };
@@ -244,7 +307,7 @@ fn format_report(view: &AlertsView, report: &ConnectorReport, screen: Screen) ->
     }
     let mut parts = vec![receivers];
     if !view.mutes.is_empty() {
-        parts.push(table(&["MUTED", "EXPIRES IN", "BY"], view.mutes.iter().map(mute_row).collect(), ""));
+        parts.push(table(&["MUTED", "ALERTS", "EXPIRES IN", "BY"], view.mutes.iter().map(mute_row).collect(), ""));
     }
     if !report.deliveries.is_empty() {
         let rows = report.deliveries.iter().take(DELIVERIES_SHOWN).map(delivery_row).collect();

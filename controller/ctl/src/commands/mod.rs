@@ -45,6 +45,7 @@ mod sessions;
 mod sparklines;
 mod stacks;
 mod status;
+mod thresholds;
 mod tokens;
 mod updates;
 mod why;

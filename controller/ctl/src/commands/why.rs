@@ -8,9 +8,11 @@ use lucia_people::api::calls::PeopleCall;
 use lucia_people::api::host_api::{NodeLine, NodeView, StatusView};
 use lucia_people::api::join_tokens::{JoinTokensView, Unprovisioned};
 use lucia_people::api::labels::Labels;
+use lucia_people::api::mutes::Mute;
 use lucia_people::api::owner_api::{DraftLine, DraftsView};
 use lucia_people::api::records::NodeRecord;
 use lucia_people::api::states::{StateCondition, StateLine};
+use lucia_people::api::thresholds::{AppliedThreshold, ThresholdSource};
 use lucia_people::api::updates::UpdatesLine;
 use lucia_people::diagnosis;
 use lucia_people::text::display;
@@ -221,6 +223,14 @@ struct DiagnosisReport {
     /// Its DNS and DHCP records.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     records: Vec<NodeRecord>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    mutes: Vec<Mute>,
+    /// Those that owners have set.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    thresholds: Vec<AppliedThreshold>,
+    /// Usage that will be a finding if it lasts, or that has a threshold and is unknown.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    undecided_usage: Vec<String>,
 }
 
 impl DiagnosisReport {
@@ -241,6 +251,9 @@ impl DiagnosisReport {
             failed_runs: Vec::new(),
             joined: None,
             records: view.records.clone(),
+            mutes: node.mutes.to_vec(),
+            thresholds: view.thresholds.iter().filter(|it| it.source != ThresholdSource::Default).cloned().collect(),
+            undecided_usage: diagnosis::usage::describe_undecided_usage(view),
             node_id: node.node_id.clone(),
             hostname: node.hostname.clone(),
             state: node.state,
@@ -263,7 +276,19 @@ impl DiagnosisReport {
         push_field(&mut out, "orders", &self.freshness);
         push_optional_field(&mut out, "waiting", self.pending.as_ref());
         push_optional_field(&mut out, "agent", self.agent_trial.as_ref());
-        push_optional_field(&mut out, "muted until", view.node.muted_until);
+        for mute in &self.mutes {
+            let reboot = mute.order.as_ref().map(|code| format!(" at the latest, while order {code} reboots it"));
+            let (alerts, until) = (mute.describe_alerts(), format_time(screen, mute.until));
+            push_field(&mut out, "muted", &format!("{alerts} until {until}{}", reboot.unwrap_or_default()));
+        }
+        for applied in &self.thresholds {
+            let (threshold, source) = (applied.threshold, applied.describe_source());
+            push_field(
+                &mut out,
+                "threshold",
+                &format!("{} {}, set for {source}", threshold.measure, threshold.describe()),
+            );
+        }
         for record in self.records.iter().filter(|record| !record.state.needs_attention()) {
             push_field(&mut out, &record.kind.to_string(), &escape(&record.describe()));
         }
@@ -299,6 +324,9 @@ impl DiagnosisReport {
         if self.findings.is_empty() && self.refused_orders.is_empty() && !self.frozen {
             push_field(&mut out, "finding", "the controller sees no problems");
             push_field(&mut out, "services", &format!("to see them, run luciactl services {}", self.hostname));
+        }
+        for usage in &self.undecided_usage {
+            push_field(&mut out, "usage", usage);
         }
         for notice in &self.notices {
             push_field(&mut out, "notice", notice);

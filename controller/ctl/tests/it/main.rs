@@ -31,6 +31,7 @@ mod sessions;
 mod shortcuts;
 mod signing;
 mod stacks;
+mod thresholds;
 mod tokens;
 mod updates_and_logs;
 mod workstation;

@@ -1,13 +1,14 @@
-//! Handlers for alerts, mutes and the connector.
+//! Handlers for alerts, mutes, thresholds and the connector.
 
 use std::sync::Arc;
 
 use http::{HeaderValue, StatusCode, header};
 use std::time::Duration;
 
-use lucia_people::api::alerts::{AlertsView, MuteView, TestRequest};
+use lucia_people::api::alerts::{AlertsView, MuteForm, MuteView, TestRequest};
 use lucia_people::api::calls::on;
 use lucia_people::api::connector::{FleetSnapshot, ReportReceipt};
+use lucia_people::api::thresholds::ThresholdsView;
 use lucia_proto::base::digest::Digest;
 
 use super::request::CheckedCall;
@@ -28,8 +29,17 @@ pub(super) async fn request_test(state: &AppState, request: &CheckedCall<'_>) ->
 
 pub(super) async fn mute(state: &AppState, request: &CheckedCall<'_>) -> Result<MuteView, Refusal> {
     let (id, by) = (request.path_node_id()?.clone(), request.requester()?.clone());
-    let span = Duration::from_secs(request.json_body::<on::MuteNode>()?.seconds.into());
-    run_blocking(state, move |parts| parts.alerts.mute(&id, span, &by)).await
+    let MuteForm { seconds, only } = request.json_body::<on::MuteNode>()?;
+    run_blocking(state, move |parts| parts.alerts.mute(&id, only, Duration::from_secs(seconds.into()), &by)).await
+}
+
+pub(super) async fn thresholds(state: &AppState) -> Result<ThresholdsView, Refusal> {
+    run_blocking(state, |parts| Ok(parts.thresholds.view())).await
+}
+
+pub(super) async fn set_thresholds(state: &AppState, request: &CheckedCall<'_>) -> Result<ThresholdsView, Refusal> {
+    let (form, by) = (request.json_body::<on::SetThresholds>()?, request.requester()?.clone());
+    run_blocking(state, move |parts| parts.thresholds.set(&form, &by)).await
 }
 
 pub(super) async fn connect(state: &AppState, request: &CheckedCall<'_>) -> Result<AlertsView, Refusal> {

@@ -221,6 +221,8 @@ async fn dispatch_people_call(
         PeopleCall::RemoveScript => json_ok::<on::RemoveScript>(scripts::remove(state, request).await),
         PeopleCall::Alerts => json_ok::<on::Alerts>(alerts::view(state).await),
         PeopleCall::TestReceiver => json_ok::<on::TestReceiver>(alerts::request_test(state, request).await),
+        PeopleCall::Thresholds => json_ok::<on::Thresholds>(alerts::thresholds(state).await),
+        PeopleCall::SetThresholds => json_ok::<on::SetThresholds>(alerts::set_thresholds(state, request).await),
         PeopleCall::MuteNode => json_ok::<on::MuteNode>(alerts::mute(state, request).await),
         PeopleCall::Connect => json_ok::<on::Connect>(alerts::connect(state, request).await),
         PeopleCall::Disconnect => json_ok::<on::Disconnect>(alerts::disconnect(state, request).await),

@@ -27,6 +27,7 @@ use lucia_people::api::sign_in::{
 };
 use lucia_people::api::stacks::{ArchiveChunk, StacksView};
 use lucia_people::api::states::StatesView;
+use lucia_people::api::thresholds::{ThresholdsForm, ThresholdsView};
 use lucia_people::api::token::{CreatedToken, TokenForm, TokensView};
 use lucia_people::api::updates::UpdatesView;
 use lucia_people::api::uploads::{UploadChunk, UploadView};
@@ -163,8 +164,20 @@ fn node_line() -> Value {
         "removal": {"at": AT, "by": {"kind": "owner", "name": "alice"}, "sshKeys": list_of_one("laptop for alice"), "cannotReport": true},
         "refused": "why", "verificationCode": CODE, "state": "Online", "address": "2001:db8::1", "lastSeenAt": AT, "certificateExpiresAt": AT, "frozen": true,
         "directory": "Ready", "recordConflicts": [record()], "mutedUntil": AT, "unprovisioned": "why",
-        "thresholds": {"diskPercent": 80, "memoryPercent": 95, "temperatureCelsius": 70},
+        "changedThresholds": [threshold()], "swapPercent": 5, "mutes": [mute()],
+        "trends": {
+            "lasting": [{"measure": "disk", "mount": "/srv", "seconds": 60}], "hasDiskRates": true,
+            "filling": [{"mount": "/srv", "secondsLeft": 3600}],
+        },
     })
+}
+
+fn threshold() -> Value {
+    json!({"measure": "cpu", "level": 90, "seconds": 900})
+}
+
+fn mute() -> Value {
+    json!({"nodeId": ID, "hostname": "web-1", "only": "disk-full:/srv", "until": AT, "mutedBy": "owner:alice", "order": CODE})
 }
 
 fn fleet_views() -> Vec<Sample> {
@@ -233,6 +246,7 @@ fn fleet_views() -> Vec<Sample> {
                     "cudaVersion": "12.4", "message": "why",
                 },
                 "samples": [sample], "earlierMeans": [history_point()],
+                "thresholds": [{"threshold": threshold(), "source": "label", "labels": {"role": "db"}, "value": 7}],
                 "holder": instance(), "frozen": {"at": AT, "holders": [instance()]},
                 "kept": {"at": AT, "holder": instance(), "refused": [ID]}, "lastRefused": instance(),
                 "renames": [{"at": AT, "actor": "owner:alice", "names": names}],
@@ -293,7 +307,7 @@ fn people() -> Vec<Sample> {
             "schemaVersion": 2, "sequence": 1, "at": AT, "actor": actor, "from": "192.0.2.1", "via": "session", "action": "draft-added", "node": ID,
             "intent": HASH, "order": {"kind": "exec", "about": "x", "nodeCount": 1}, "refused": "not_found", "intentRefused": "expired", "token": "prometheus", "more": 7,
             "job": {"end": "done", "exitCode": 0, "scriptSha256": HASH, "outputSha256": HASH},
-            "file": HASH, "until": AT, "script": {"name": "uptime", "sha256": HASH}, "ask": "logs", "log": "ssh.service", "prev": HASH,
+            "file": HASH, "until": AT, "about": "disk-full", "script": {"name": "uptime", "sha256": HASH}, "ask": "logs", "log": "ssh.service", "prev": HASH,
         })
     };
     vec![
@@ -576,20 +590,18 @@ fn alerts() -> Vec<Sample> {
         "receivers": [{"name": "phone", "kind": "ntfy", "queued": 1, "dropped": 1, "quiet": true, "deliveredAt": AT, "problem": "why"}],
         "deliveries": [{"id": HASH, "receiver": "phone", "title": "Test", "at": AT, "state": "retrying", "problem": "why"}],
     });
-    let (test, mute) = (
-        json!({"id": HASH, "receiver": "phone"}),
-        json!({"nodeId": ID, "hostname": "web-1", "until": AT, "mutedBy": "owner:alice"}),
-    );
+    let test = json!({"id": HASH, "receiver": "phone"});
+    let rule = json!({"nodeId": ID, "hostname": "web-1", "labels": {"role": "db"}, "thresholds": [threshold()]});
     let node = json!({
         "nodeId": ID, "hostname": "web-1", "labels": {"role": "db"}, "state": "Online", "lastSeenAt": AT, "frozen": true,
         "muted": true, "address": "192.0.2.1", "localAddress": "192.0.2.1", "macAddress": "52:54:00:12:34:56",
-        "findings": [finding], "undetermined": ["temperature"],
+        "findings": [finding], "undetermined": ["temperature"], "mutedAlerts": ["disk-full:/srv"],
     });
     vec![
         Sample::new::<AlertsView>(
             "AlertsView",
             json!({
-                "serverTime": AT, "connector": HASH, "seenAt": AT, "report": report, "mutes": [mute],
+                "serverTime": AT, "connector": HASH, "seenAt": AT, "report": report, "mutes": [mute()],
                 "unsent": {"count": 1, "first": [{"finding": finding, "node": alerts["first"][0]["node"]}]},
             }),
         ),
@@ -603,8 +615,10 @@ fn alerts() -> Vec<Sample> {
         Sample::new::<ConnectorReport>("ConnectorReport", report),
         Sample::new::<ReportReceipt>("ReportReceipt", json!({"serverTime": AT})),
         Sample::new::<Notification>("Notification", json!({"type": "alert.opened", "timestamp": AT, "data": alerts})),
-        Sample::new::<MuteForm>("MuteForm", json!({"seconds": 3600})),
-        Sample::new::<MuteView>("MuteView", json!({"hostname": "web-1", "until": AT})),
+        Sample::new::<MuteForm>("MuteForm", json!({"seconds": 3600, "only": "disk-full"})),
+        Sample::new::<MuteView>("MuteView", json!({"hostname": "web-1", "only": "disk-full", "until": AT})),
+        Sample::new::<ThresholdsForm>("ThresholdsForm", json!({"nodeId": ID, "label": "role=db", "set": ["cpu=off"]})),
+        Sample::new::<ThresholdsView>("ThresholdsView", json!({"defaults": [threshold()], "rules": [rule]})),
         Sample::new::<TestForm>("TestForm", json!({"receiver": "phone"})),
         Sample::new::<TestRequest>("TestRequest", test),
         Sample::new::<ConnectForm>("ConnectForm", json!({"tokenSha256": HASH})),

@@ -70,6 +70,8 @@ pub struct AuditedChange {
     pub file: Option<Digest>,
     /// When the mute expires.
     pub until: Option<UnixTime>,
+    /// The alerts of a mute, or the thresholds.
+    pub about: Option<Text<1, 600>>,
     /// The kind of ask.
     pub query: Option<QueryKind>,
     /// The log.
@@ -88,6 +90,7 @@ impl AuditedChange {
             script: None,
             file: None,
             until: None,
+            about: None,
             query: None,
             log: None,
         }
@@ -148,8 +151,8 @@ impl Audit {
             }
         };
         let note = AuditEntry::new(self.clock.now(), actor, audited.action);
-        let AuditedChange { node, order_id, token, script, file, until, query, log, .. } = audited.clone();
-        AuditEntry { from, via, node, order_id, token, script, file, until, ask: query, log, ..note }
+        let AuditedChange { node, order_id, token, script, file, until, about, query, log, .. } = audited.clone();
+        AuditEntry { from, via, node, order_id, token, script, file, until, about, ask: query, log, ..note }
     }
 
     /// Records a change that was made or refused. For changes that are safe to make even if they cannot be recorded

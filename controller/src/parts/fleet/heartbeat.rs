@@ -180,11 +180,15 @@ impl Fleet {
         {
             state.means.push_outage(Outage { from, until: now });
         }
-        if heartbeat.extensions.get(STALE_USAGE).is_none() {
+        let is_measured = heartbeat.extensions.get(STALE_USAGE).is_none();
+        if is_measured {
             state.samples.add_heartbeat(&heartbeat, now);
             state.means.add_heartbeat(&heartbeat, now);
         }
         record.last_heartbeat = Some(with_last_known_details(heartbeat, record.last_heartbeat.as_ref()));
+        if is_measured {
+            state.extend_trends(now);
+        }
         state.managed = true;
         Ok(accepted)
     }

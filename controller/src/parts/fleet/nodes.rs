@@ -6,6 +6,8 @@ use std::ops::Bound;
 use std::sync::{Arc, Mutex, OnceLock, RwLock};
 use std::time::Duration;
 
+use lucia_people::diagnosis::disks::measured_disks;
+use lucia_people::diagnosis::usage::usage_levels;
 use lucia_proto::base::challenge::Nonce;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::digest::Digest;
@@ -13,6 +15,7 @@ use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::journal::MachineRow;
+use lucia_proto::node::agent::SWAP_PERCENT;
 use lucia_proto::node::enrollment::{IdentityRecord, Lineage};
 use lucia_proto::node::heartbeat::{Heartbeat, Updates};
 use lucia_proto::node::liveness::Liveness;
@@ -27,6 +30,7 @@ use crate::parts::verifier::Verifier;
 use crate::refusal::{self, Refusal};
 use crate::store::means::UnwrittenMeans;
 use crate::store::samples::Samples;
+use crate::store::trends::Trends;
 
 /// How long after announcing that it leaves a node may still send heartbeats while it shuts down.
 const LEAVE_GRACE: Duration = Duration::from_secs(60);
@@ -58,6 +62,7 @@ pub(super) struct NodeState {
     pub(super) managed: bool,
     pub(super) samples: Samples,
     pub(super) means: UnwrittenMeans,
+    pub(super) trends: Trends,
     /// The chain values of its current start.
     pub(super) chain_state: ChainState,
     verdict: Option<CachedVerdict>,
@@ -86,6 +91,17 @@ pub(super) fn certified_key(pem: &str, fingerprint: &Fingerprint) -> Option<Node
 impl NodeState {
     pub(super) fn last_heartbeat(&self) -> Option<&Heartbeat> {
         self.record.as_ref()?.last_heartbeat.as_ref()
+    }
+
+    pub(super) fn swap_percent(&self) -> Option<u32> {
+        self.last_heartbeat()?.extensions.get(SWAP_PERCENT)?.parse().ok().filter(|percent| *percent <= 100)
+    }
+
+    /// Adds the newest sample and the last heartbeat's disks to the trends, as the diagnosis will see them.
+    pub(super) fn extend_trends(&mut self, now: UnixTime) {
+        let sample = self.samples.latest_within_hour(now);
+        let disks = measured_disks(sample.as_ref(), self.last_heartbeat().and_then(|last| last.usage.as_ref()));
+        self.trends.add(usage_levels(sample.as_ref(), self.swap_percent(), &disks), &disks, now);
     }
 
     pub(super) fn package_updates(&self) -> Option<&Updates> {

@@ -7,6 +7,7 @@ use lucia_people::api::agents::{AgentLine, AgentUpdate, AgentsView, versions_wit
 use lucia_people::api::host_api::{NodeLine, NodeOrderStatus, NodeView, Rename, Sample};
 use lucia_people::api::runtime::RuntimeView;
 use lucia_people::api::stacks::NodeStacks;
+use lucia_people::api::thresholds::UsageTrends;
 use lucia_people::api::updates::{UpdatesLine, UpdatesView};
 use lucia_people::diagnosis::{RefusedOrder, has_update_findings};
 use lucia_people::text::name_order::natural_sort_key;
@@ -180,6 +181,7 @@ impl Fleet {
                     .is_some_and(Runtime::is_installed),
                 key_storage: heartbeat.map(|heartbeat| agent::KeyStorage::from_features(&heartbeat.features)),
                 records: Vec::new(),
+                thresholds: Default::default(),
             };
             Some((view, heartbeat.and_then(|heartbeat| heartbeat.orders.clone())))
         });
@@ -355,6 +357,28 @@ impl Fleet {
         self.nodes.get(id).is_none_or(|known| has_feature(&lock(&known.state)))
     }
 
+    /// Returns a node's name.
+    ///
+    /// # Errors
+    /// `unknown_node`.
+    pub(crate) fn managed_hostname(&self, id: &NodeId) -> Result<Hostname, Refusal> {
+        let journal = self.journal.snapshot();
+        let machine = journal.machine(id).filter(|machine| machine.phase == MachinePhase::Managed);
+        machine.and_then(|machine| machine.hostname.clone()).ok_or_else(|| Refusal::unknown_node(id))
+    }
+
+    /// Returns when a node booted, by its last heartbeat and the controller's clock.
+    pub(crate) fn booted_at(&self, id: &NodeId) -> Option<UnixTime> {
+        let known = self.nodes.get(id)?;
+        let state = lock(&known.state);
+        Some(state.last_seen()?.minus(Duration::from_secs(state.last_heartbeat()?.uptime_seconds)))
+    }
+
+    /// Returns the trends of a node's usage, for the thresholds in its line.
+    pub(crate) fn usage_trends(&self, node: &NodeLine) -> UsageTrends {
+        self.nodes.get(&node.node_id).map(|known| lock(&known.state).trends.view(node)).unwrap_or_default()
+    }
+
     pub(crate) fn latest_certificate_name(&self, id: &NodeId) -> Option<Hostname> {
         lock(&self.nodes.get(id)?.state).record.as_ref().map(|record| record.hostname.clone())
     }
@@ -440,10 +464,13 @@ fn build_node_line(machine: &MachineRow, state: &NodeState, is_revoked: bool, no
             .filter(|update| update.stage != UpdateStage::Confirmed),
         unmeasured_disks: unmeasured.filter_map(|mount| MountPoint::from_str_lossy(&unescape_mount(mount))).collect(),
         ignored_disks: Vec::new(),
-        thresholds: None,
+        changed_thresholds: Default::default(),
+        trends: UsageTrends::default(),
+        swap_percent: state.swap_percent(),
         record_conflicts: Vec::new(),
         unprovisioned: None,
         muted_until: None,
+        mutes: Default::default(),
         usage_unknown: extension(agent::STALE_USAGE).is_some(),
         directory: record.and_then(|record| Some(record.last_heartbeat.as_ref()?.directory.as_ref()?.state)),
     })

@@ -13,6 +13,7 @@ mod job_note;
 mod job_periods;
 mod jobs;
 mod progress;
+mod reboots;
 mod rights;
 mod runs;
 mod schedule_views;
@@ -61,6 +62,7 @@ use states::NodeReports;
 
 pub(super) use job_note::{JobNote, ReportedJobEnd};
 pub(super) use job_periods::JobPeriod;
+pub(super) use reboots::RebootJob;
 
 /// Orders and their delivery.
 ///

@@ -11,6 +11,7 @@ mod results;
 mod saved;
 mod schedules;
 mod stacks;
+mod thresholds;
 mod waves;
 
 use lucia_people::api::audit::AuditEntry;

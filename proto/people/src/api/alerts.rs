@@ -6,7 +6,7 @@ pub mod site;
 
 use std::time::Duration;
 
-use lucia_proto::base::bounded::{Counted, Label, List, Text};
+use lucia_proto::base::bounded::{Counted, List, Text};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::MACHINES_MAX;
@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use self::findings::AlertFinding;
 use crate::api::labels::{Labels, is_valid_name};
+use crate::api::mutes::{AlertSelector, Mute};
 use crate::api::records::RecordsReport;
 
 /// The maximum number of receivers.
@@ -251,7 +252,7 @@ pub struct AlertsView {
     pub report: Option<ConnectorReport>,
     /// Without a report: what the controller finds wrong at this moment, most severe first.
     pub unsent: Option<Counted<UnsentAlert, ALERTS_LISTED_MAX>>,
-    /// The muted nodes, by name.
+    /// The mutes, by their node's name.
     pub mutes: List<Mute, MACHINES_MAX>,
 }
 
@@ -323,7 +324,10 @@ impl AlertsView {
     /// Describes an alert's state: `open`, `recovering` or `muted`.
     #[must_use]
     pub fn describe_alert_state(&self, alert: &AlertRow<'_>) -> &'static str {
-        let is_muted = |node: &AlertNode| self.mutes.iter().any(|mute| mute.node_id == node.node_id);
+        let is_muted = |node: &AlertNode| {
+            let mut own = self.mutes.iter().filter(|mute| mute.node_id == node.node_id);
+            own.any(|mute| mute.only.as_ref().is_none_or(|only| alert.finding.is_selected_by(only)))
+        };
         match alert.ended_at {
             Some(_) => "recovering",
             None if alert.node.is_some_and(is_muted) => "muted",
@@ -332,28 +336,16 @@ impl AlertsView {
     }
 }
 
-/// A node whose new alerts are not sent.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
-#[serde(rename_all = "camelCase")]
-pub struct Mute {
-    /// The node.
-    pub node_id: NodeId,
-    /// Its name.
-    pub hostname: Hostname,
-    /// When the mute expires.
-    pub until: UnixTime,
-    /// Who muted it.
-    pub muted_by: Label,
-}
-
 /// Body of `MuteNode`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde_with::skip_serializing_none]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct MuteForm {
-    /// How long to mute the node, up to 30 days. 0 ends its mute.
+    /// How long to mute the node, up to 30 days. 0 ends the mute with this `only`, and without one all of them.
     pub seconds: u32,
+    /// The alerts to mute; absent for all.
+    pub only: Option<AlertSelector>,
 }
 
 /// Response of `MuteNode`.
@@ -364,7 +356,9 @@ pub struct MuteForm {
 pub struct MuteView {
     /// The node's name.
     pub hostname: Hostname,
-    /// When its mute expires; absent if it is not muted.
+    /// The alerts concerned; absent for all.
+    pub only: Option<AlertSelector>,
+    /// When this mute expires; absent if it has ended.
     pub until: Option<UnixTime>,
 }
 

@@ -168,6 +168,8 @@ pub struct AuditEntry {
     pub file: Option<Digest>,
     /// When a mute expires.
     pub until: Option<UnixTime>,
+    /// The alerts of a mute, or the thresholds that were set.
+    pub about: Option<Text<1, 600>>,
     /// The query that was sent to a node.
     pub ask: Option<QueryKind>,
     /// The log that was requested.
@@ -214,6 +216,7 @@ impl AuditEntry {
             script: None,
             file: None,
             until: None,
+            about: None,
             ask: None,
             log: None,
             more: None,
@@ -254,8 +257,9 @@ pub struct AuditView {
 
 /// Returns the format that this entry needs, unless that is the first.
 fn later_format(entry: &AuditEntry) -> Option<u64> {
-    let later_actions = [AuditAction::EncryptionKeyAdded, AuditAction::Blocked, AuditAction::Unblocked];
-    (later_actions.contains(&entry.action) || entry.order.is_some()).then_some(2)
+    let later_actions =
+        [AuditAction::EncryptionKeyAdded, AuditAction::Blocked, AuditAction::Unblocked, AuditAction::ThresholdsSet];
+    (later_actions.contains(&entry.action) || entry.order.is_some() || entry.about.is_some()).then_some(2)
 }
 
 /// Lines are canonical, so the number has only one spelling.

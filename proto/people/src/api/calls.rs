@@ -24,7 +24,8 @@ use crate::api::read_only::{ReadOnlyForm, ReadOnlyView, ReadScope};
 use crate::api::token::TokenScope;
 use crate::api::{
     acts, agents, alerts, announcements, audit, connector, encryption_keys, history, host_api, jobs, join_tokens,
-    labels, owner_api, packages, schedules, scripts, sign_in, stacks, states, token, updates, uploads, waves,
+    labels, owner_api, packages, schedules, scripts, sign_in, stacks, states, thresholds, token, updates, uploads,
+    waves,
 };
 
 /// Who may make a call.
@@ -333,6 +334,10 @@ calls! {
     TestReceiver: "POST" "/api/host/alerts/tests", Access::change_fleet(AuditAction::AlertTested, Session), HOST_BODY_MAX, alerts::TestForm => alerts::TestRequest, [Code::InvalidOnboardingRequest, Code::PersistenceFailed];
     /// Mutes a node's alerts, or ends its mute.
     MuteNode: "POST" "/api/host/nodes/{id}/mute", Access::change_fleet(AuditAction::AlertsMuted, Session), HOST_BODY_MAX, alerts::MuteForm => alerts::MuteView, [Code::InvalidOnboardingRequest, Code::UnknownNode, Code::PersistenceFailed];
+    /// Lists the thresholds of the fleet, of labels and of nodes.
+    Thresholds: "GET" "/api/host/alerts/thresholds", Access::viewer_read(Some(Scope::Nodes)), 0, () => thresholds::ThresholdsView;
+    /// Changes thresholds of the fleet, of a label or of a node.
+    SetThresholds: "POST" "/api/host/alerts/thresholds", Access::change_fleet(AuditAction::ThresholdsSet, Session), HOST_BODY_MAX, thresholds::ThresholdsForm => thresholds::ThresholdsView, [Code::InvalidOnboardingRequest, Code::UnknownNode, Code::PersistenceFailed];
     /// Accepts a connector's token, in place of the current one. Requires an owner key.
     Connect: "POST" "/api/host/connector", Access::change_fleet(AuditAction::ConnectorAdded, Key("luciactl alerts connect HEX")), HOST_BODY_MAX, alerts::ConnectForm => alerts::AlertsView, [Code::PersistenceFailed];
     /// Revokes the connector's token. Requires an owner key.

@@ -13,9 +13,10 @@ use lucia_proto::node::liveness::Liveness;
 use serde::{Deserialize, Serialize};
 
 use crate::api::alerts::findings::AlertFinding;
-use crate::api::alerts::kinds::AlertName;
+use crate::api::alerts::kinds::{AlertKind, AlertName};
 use crate::api::alerts::{RECEIVERS_MAX, TestRequest};
 use crate::api::labels::Labels;
+use crate::api::mutes::{AlertSelector, MUTED_ALERTS_MAX};
 
 /// The largest body of `ConnectorReport`, in bytes. It fits two records for each node of the largest fleet.
 pub const CONNECTOR_REPORT_MAX: usize = 2 * MACHINES_MAX * 256;
@@ -66,9 +67,12 @@ pub struct NodeSnapshot {
     /// Set if its identity was seen twice.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub frozen: bool,
-    /// Set while it is muted.
+    /// Set while all its alerts are muted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub muted: bool,
+    /// The alerts that are muted one by one.
+    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
+    pub muted_alerts: List<AlertSelector, MUTED_ALERTS_MAX>,
     /// The address that its last heartbeat came from.
     pub address: Option<IpAddr>,
     /// The address that the node itself says it sent it from.
@@ -81,6 +85,14 @@ pub struct NodeSnapshot {
     /// The alerts for which it currently reports too little.
     #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
     pub undetermined: List<AlertName, NODE_FINDINGS_MAX>,
+}
+
+impl NodeSnapshot {
+    /// Returns whether its `offline` alert is muted.
+    #[must_use]
+    pub fn is_silence_muted(&self) -> bool {
+        self.muted || self.muted_alerts.iter().any(|only| only.matches(AlertKind::Offline.into(), None))
+    }
 }
 
 /// Response of `ConnectorReport`.

@@ -31,9 +31,10 @@ use lucia_proto::base::bounded::Label;
 
 use crate::api::announcements::{ANNOUNCEMENTS_MAX, AnnouncementView};
 use crate::api::labels::LabelKey;
+use crate::api::mutes::{Mute, NODE_MUTES_MAX};
 use crate::api::records::NodeRecord;
 use crate::api::runtime::RuntimeView;
-use crate::api::thresholds::Thresholds;
+use crate::api::thresholds::{AppliedThreshold, MEASURES, Measure, Threshold, Thresholds, UsageTrends, find_threshold};
 
 /// The confirmation that an approval must include when it erases a disk.
 pub const ERASE: &str = "ERASE";
@@ -315,15 +316,24 @@ pub struct NodeLine {
     /// The keys of its labels that exclude a disk from its findings.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ignored_disks: Vec<LabelKey>,
-    /// When its usage becomes a finding; absent for 90 %, 90 % and 85 °C.
-    pub thresholds: Option<Thresholds>,
+    /// Those of its thresholds that differ from the built-in ones.
+    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
+    pub changed_thresholds: Thresholds,
+    /// How long its usage has been high, and which disks are filling.
+    #[serde(default, skip_serializing_if = "UsageTrends::is_empty")]
+    pub trends: UsageTrends,
+    /// Its used swap at the last heartbeat, which is 0 without any swap. Absent if its agent does not report it.
+    pub swap_percent: Option<u32>,
     /// Its DNS and DHCP records that need attention.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub record_conflicts: Vec<NodeRecord>,
     /// Why the worker did not give it Choria credentials when it last asked.
     pub unprovisioned: Option<Message>,
-    /// When the mute of its alerts expires.
+    /// When the mute of all its alerts expires.
     pub muted_until: Option<UnixTime>,
+    /// Each of its mutes, including those of single alerts.
+    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
+    pub mutes: List<Mute, NODE_MUTES_MAX>,
     /// What needs attention, in a few words and most urgent first. Only in the list of nodes.
     pub attention: Option<Message>,
     /// Set while a signed order to remove it waits for the worker. Only in the list of nodes.
@@ -349,6 +359,12 @@ pub struct PendingRemoval {
 }
 
 impl NodeLine {
+    /// Returns the threshold that applies to it.
+    #[must_use]
+    pub fn threshold(&self, measure: Measure) -> Threshold {
+        find_threshold(&self.changed_thresholds, measure).unwrap_or_else(|| measure.built_in())
+    }
+
     /// Returns whether it is being removed, is barred or has left.
     #[must_use]
     pub const fn is_leaving_or_gone(&self) -> bool {
@@ -445,6 +461,9 @@ pub struct NodeView {
     /// Its DNS and DHCP records, while the connector is running.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub records: Vec<NodeRecord>,
+    /// The threshold that applies to each measure, and where it is set.
+    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
+    pub thresholds: List<AppliedThreshold, MEASURES>,
 }
 
 /// Whether a node is ready for orders, based on its last heartbeat and the reply.

@@ -22,6 +22,12 @@ impl LabelSelector {
     }
 }
 
+impl From<LabelSelector> for Labels {
+    fn from(selector: LabelSelector) -> Self {
+        selector.0
+    }
+}
+
 impl FromStr for LabelSelector {
     type Err = BadLabels;
     fn from_str(text: &str) -> Result<Self, BadLabels> {

@@ -13,6 +13,7 @@ use crate::api::alerts::kinds::AlertName;
 use crate::api::audit::AuditActor;
 use crate::api::calls::{EventStream, OpenApiDocument, PrometheusText, RawBytes};
 use crate::api::host_api::Minutes;
+use crate::api::mutes::AlertSelector;
 use crate::api::scripts::ScriptName;
 use crate::api::token::{Days, TokenName, TokenScope, TokenScopes, TokenSecret};
 
@@ -36,6 +37,7 @@ schemas! {
     ScriptName => text("The name of a saved script.", "^[A-Za-z0-9][A-Za-z0-9_.-]{0,63}$", 64),
     ReceiverName => text("The name of a receiver of alerts.", "^[A-Za-z0-9][A-Za-z0-9_.-]{0,31}$", 32),
     AlertName => text("The stable name of a kind of alert.", "^[A-Za-z0-9][A-Za-z0-9_.-]{0,31}$", 32),
+    AlertSelector => text("An alert's name, and optionally a colon and its subject.", "^[A-Za-z0-9][A-Za-z0-9_.-]{0,31}(:.{1,128})?$", 161),
     AuditActor => actor_schema(generator),
     EventStream as "Events" => json!({"type": "string"}),
     PrometheusText as "Metrics" => json!({"type": "string"}),

@@ -47,9 +47,9 @@ pub fn is_ignored(node: &NodeLine, mount: &str) -> bool {
     node.ignored_disks.iter().any(|key| key.as_str() == label_key(mount))
 }
 
-/// Returns the node's disks that no owner has excluded. Without `usage`, only the root file system is known.
+/// Returns the disks of a heartbeat. Without `usage`, only the root file system is known.
 #[must_use]
-pub fn watched_disks(node: &NodeLine, sample: Option<&Sample>, usage: Option<&UsageDetail>) -> Vec<DiskUsage> {
+pub fn measured_disks(sample: Option<&Sample>, usage: Option<&UsageDetail>) -> Vec<DiskUsage> {
     let root = || {
         let (total_bytes, available_bytes) = sample?.storage_total_bytes.zip(sample?.storage_available_bytes)?;
         Some(DiskUsage { mount: "/".parse().ok()?, total_bytes, available_bytes, inodes_percent: None })
@@ -58,6 +58,13 @@ pub fn watched_disks(node: &NodeLine, sample: Option<&Sample>, usage: Option<&Us
     if disks.iter().all(|disk| disk.mount.as_str() != "/") {
         disks.extend(root());
     }
+    disks
+}
+
+/// Returns the [`measured_disks`] that no owner has excluded.
+#[must_use]
+pub fn watched_disks(node: &NodeLine, sample: Option<&Sample>, usage: Option<&UsageDetail>) -> Vec<DiskUsage> {
+    let mut disks = measured_disks(sample, usage);
     disks.retain(|disk| !is_ignored(node, disk.mount.as_str()));
     disks
 }

@@ -29,6 +29,13 @@ fn each_finding_has_a_hint_and_a_summary() {
     );
     let unmeasured = format!(r#"{HEALTHY},"unmeasuredDisks":["/var/lib/pg/wal","more"]"#);
     let ignored = format!(r#"{unmeasured},"ignoredDisks":["disk.var.mail","disk.var.lib.pg.wal","disk.more"]"#);
+    let busy = r#","samples":[{"at":"2026-11-29T19:59:50Z","memoryTotalBytes":100,"memoryAvailableBytes":50,
+        "storageTotalBytes":100,"storageAvailableBytes":50,"cpuPercent":99.5,"loadAverage":8.5}]"#;
+    let trends = format!(
+        r#"{HEALTHY},"swapPercent":80,"changedThresholds":[{{"measure":"load","level":8,"seconds":0}},
+        {{"measure":"swap","level":50,"seconds":0}}],"trends":{{"lasting":[{{"measure":"cpu","seconds":1800}}],
+        "filling":[{{"mount":"/","secondsLeft":20000}}]}}"#
+    );
     let mut shown = String::new();
     for (more, about, expected) in [
         (HEALTHY.to_owned(), NO_SAMPLES, vec![]),
@@ -56,6 +63,8 @@ fn each_finding_has_a_hint_and_a_summary() {
             vec![""],
         ),
         (HEALTHY.to_owned(), full, vec!["90 %", "91 %", "85 °C"]),
+        (HEALTHY.to_owned(), busy, vec![]),
+        (trends, busy, vec!["6 h", "99 %", "alerts rules web-1", "80 %"]),
         (unmeasured, &disks, vec!["/srv", "/var/mail", "/var/lib/pg/wal", "disk.more="]),
         (ignored, &disks, vec!["web-1 disk.srv=ignore"]),
         (format!(r#"{HEALTHY},"stalledUpdate":"shop""#), NO_SAMPLES, vec!["shop"]),

@@ -90,7 +90,7 @@ fn describe_job_end(summary: &JobSummary) -> String {
 }
 
 impl AuditEntry {
-    /// Describes the entry's saved script, file, mute, query or count of refusals.
+    /// Describes the entry's saved script, file, mute, thresholds, query or count of refusals.
     #[must_use]
     pub fn describe_subject(&self) -> Option<String> {
         let more = self.more.map(|more| format!("{} that minute", pluralize(more, "more call")));
@@ -98,7 +98,8 @@ impl AuditEntry {
             self.script.as_ref().map(|script| format!("script {} ({:.8})", script.name, script.sha256.to_string()));
         let log = self.log.as_ref().map(|log| format!("logs of {log}"));
         let file = self.file.map(|sha256| format!("file {:.12}", sha256.to_string()));
-        let until = self.until.map(|until| format!("until {until}"));
-        more.or(script).or(file).or(until).or(log).or_else(|| self.ask.map(|query| query.as_str().to_owned()))
+        let about = self.about.iter().map(ToString::to_string).chain(self.until.map(|until| format!("until {until}")));
+        let about = about.reduce(|about, until| format!("{about} {until}"));
+        more.or(script).or(file).or(about).or(log).or_else(|| self.ask.map(|query| query.as_str().to_owned()))
     }
 }

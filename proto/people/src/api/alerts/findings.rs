@@ -16,11 +16,14 @@ use serde::{Deserialize, Serialize};
 use super::kinds::{AlertKind, AlertName, Severity};
 use crate::api::announcements::AnnouncementView;
 use crate::api::failover::{ControllerRole, ControllerView, FailoverView};
-use crate::api::host_api::{NodeLine, OnboardingView};
+use crate::api::host_api::{NodeLine, OnboardingView, Sample};
+use crate::api::mutes::AlertSelector;
 use crate::api::order_state::{DraftState, NodeStage};
 use crate::api::owner_api::DraftLine;
 use crate::api::schedules::SchedulesView;
+use crate::api::thresholds::Measure;
 use crate::api::updates::UpdatesLine;
+use crate::diagnosis::usage::undecided_measures;
 use crate::diagnosis::{Diagnosis, FROZEN_SUMMARY, Finding, NodeFault};
 use crate::text::display::describe_order_refusal;
 
@@ -59,6 +62,12 @@ impl AlertFinding {
             text: Text::from_str_lossy(text)?,
             expires_at: None,
         })
+    }
+
+    /// Returns whether a mute of these alerts covers it.
+    #[must_use]
+    pub fn is_selected_by(&self, selector: &AlertSelector) -> bool {
+        selector.matches(self.name.as_str(), self.subject.as_ref().map(Text::as_str))
     }
 
     /// Converts a finding of a node's diagnosis.
@@ -122,6 +131,7 @@ pub fn notices(
 #[must_use]
 pub fn undetermined_kinds(
     node: &NodeLine,
+    sample: Option<&Sample>,
     usage: Option<&UsageDetail>,
     updates: Option<&UpdatesLine>,
     diagnosis: &Diagnosis,
@@ -141,8 +151,9 @@ pub fn undetermined_kinds(
     if updates.is_none_or(|updates| updates.gaps.is_none()) {
         kinds.extend([AlertKind::SecurityBlocked, AlertKind::OldLibraries]);
     }
-    if node.usage_unknown {
-        kinds.extend([AlertKind::DiskFull, AlertKind::MemoryFull, AlertKind::Temperature]);
+    kinds.extend(undecided_measures(node, sample, usage).into_iter().map(AlertKind::of_measure));
+    if node.threshold(Measure::Disk).level.is_some() && (node.usage_unknown || !node.trends.has_disk_rates) {
+        kinds.push(AlertKind::DiskFilling);
     }
     let faults = usage.and_then(|usage| usage.faults.as_ref());
     if node.usage_unknown || faults.is_none() {

@@ -5,6 +5,8 @@ use serde::{Deserialize, Serialize};
 use strum::{Display, EnumString, IntoStaticStr, VariantArray};
 
 use crate::api::labels::is_valid_name;
+use crate::api::mutes::AlertSelector;
+use crate::api::thresholds::Measure;
 use crate::diagnosis::{Finding, NodeFault};
 
 /// How urgent an alert is.
@@ -49,7 +51,8 @@ macro_rules! alert_kinds {
 
 alert_kinds! {
     Critical: SiteCutOff Offline Frozen CertificateExpired ControllerDown WorkerDown;
-    Warning: NodeRemoved NeverSeen Certificate Directory DiskFull DiskReadOnly DiskUnmeasured AgentDisk UsageUnknown MemoryFull Temperature
+    Warning: NodeRemoved NeverSeen Certificate Directory DiskFull DiskFilling DiskReadOnly DiskUnmeasured AgentDisk UsageUnknown
+        CpuBusy LoadHigh MemoryFull SwapFull Temperature
         OrdersPaused SshKeys UpdateFailed
         SecurityBlocked AgentUpdate SystemdUnreachable ServicesFailed Stack Schedule OrderFailed OrderRefused
         RejectedClone RecordConflict Failover Ca Backup ReceiverFailing MessagesDropped ConnectorFailing;
@@ -61,6 +64,40 @@ impl AlertKind {
     #[must_use]
     pub fn name(self) -> AlertName {
         AlertName(self.to_string())
+    }
+
+    pub(super) const fn of_measure(measure: Measure) -> Self {
+        match measure {
+            Measure::Cpu => Self::CpuBusy,
+            Measure::Load => Self::LoadHigh,
+            Measure::Memory => Self::MemoryFull,
+            Measure::Swap => Self::SwapFull,
+            Measure::Disk => Self::DiskFull,
+            Measure::Temperature => Self::Temperature,
+        }
+    }
+
+    const fn is_of_site(self) -> bool {
+        use AlertKind::{
+            Backup, BackupOnHost, Ca, ConnectorFailing, ControllerDown, Failover, MachineWaiting, MessagesDropped,
+            ReceiverFailing, Schedule, SecondOwnerNeeded, SiteCutOff, WorkerDown,
+        };
+        matches!(self, SiteCutOff | ControllerDown | WorkerDown | Schedule | Failover | Ca | Backup | BackupOnHost)
+            || matches!(self, ReceiverFailing | MessagesDropped | ConnectorFailing | SecondOwnerNeeded | MachineWaiting)
+    }
+
+    /// Checks that a node can have such an alert.
+    ///
+    /// # Errors
+    /// A message that lists the names of those that it can have.
+    pub fn check_selector(selector: &AlertSelector) -> Result<(), String> {
+        let (name, _) = selector.name_and_subject();
+        let mut names: Vec<&str> = Self::ALL.iter().filter(|kind| !kind.is_of_site()).map(Into::into).collect();
+        if names.contains(&name) {
+            return Ok(());
+        }
+        names.sort_unstable();
+        Err(format!("a node has no alert named {name}; use one of {}", names.join(", ")))
     }
 }
 
@@ -104,8 +141,8 @@ impl Finding {
             Self::MoreDisks(_) => return (AlertKind::DiskUnmeasured, Some(MORE.to_owned())),
             Self::Fault(_, fault) => return fault.alert_kind(),
             Self::UsageUnknown => AlertKind::UsageUnknown,
-            Self::MemoryFull(_) => AlertKind::MemoryFull,
-            Self::Hot(_) => AlertKind::Temperature,
+            Self::DiskFilling(_, mount, _) => return (AlertKind::DiskFilling, Some(mount.to_string())),
+            Self::HighUsage(_, threshold, _) => AlertKind::of_measure(threshold.measure),
             Self::NoOrders(..) => AlertKind::OrdersPaused,
             Self::OtherName(..) | Self::Renaming(_) => AlertKind::Hostname,
             Self::State(_, line) => {

@@ -118,7 +118,7 @@ fn first_format_gains_no_action_or_member() {
     let names = names
         .map(|action| action.audit_name())
         .chain([""])
-        .chain(members.filter(|it| !["schemaVersion", "order"].contains(it)));
+        .chain(members.filter(|it| !["schemaVersion", "order", "about"].contains(it)));
     expect_test::expect_file!["snapshots/format-1.txt"]
         .assert_eq(&names.map(|name| format!("{name}\n")).collect::<String>());
 }

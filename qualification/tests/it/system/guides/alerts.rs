@@ -13,7 +13,7 @@ use lucia_qualification::wait::wait_every;
 use serde_json::json;
 
 use super::reader::{Block, block, finish, lend_program, owner, remove_name_server, root, shorten_heartbeats};
-use crate::fleet::{after_setup, assert_exit, eventually, ok, sh};
+use crate::fleet::{after_setup, assert_exit, eventually, mount_disk, ok, sh};
 
 const TEST: &str = "guide-alerts";
 const SETTINGS: &str = "/etc/lucia/connector.toml";
@@ -101,6 +101,28 @@ fn send_first_alert(fleet: &Quickstart, peers: &Peers, topic: &str) {
     assert_ne!((sh(site, "luciactl alerts disconnect; lucia-connector setup"), token()).1, first);
 }
 
+fn cross_a_threshold(fleet: &Quickstart, peers: &Peers, topic: &str) {
+    let server = &fleet.servers["web-1"];
+    let has_message = |start: &str| {
+        let is_about_disk = |title: &str| title.starts_with(start) && title.contains("disk /srv/data");
+        ok(peers.ntfy_messages(topic)).iter().filter_map(|message| message["title"].as_str()).any(is_about_disk)
+    };
+    // The default level is above this.
+    mount_disk(server, "/srv/data");
+    sh(
+        server,
+        "head -c $(($(df -B1 --output=avail /srv/data | tail -n 1) * 8 / 10)) /dev/zero >/srv/data/big; sync -f /srv/data
+        echo 1 >/etc/lucia-test-sample; systemctl restart lucia-node-agent",
+    );
+    let shown = block("alerts.md#set-thresholds").with("db-1", "web-1").with("disk=97", "disk=75/2s").run(owner(fleet));
+    assert!(shown.contains("90 % for 15 min"), "{shown}");
+    wait_until("the alert", || has_message("web-1"));
+    sh(server, "rm /srv/data/big; sync -f /srv/data");
+    assert!(sh(&fleet.site, "luciactl why web-1").contains("disk 75 %"));
+    wait_until("the recovery", || has_message("Resolved"));
+    sh(server, "umount /srv/data");
+}
+
 /// As on a new host, where the connector's package is installed before its credentials are back.
 fn restore_starts_the_connector(fleet: &Quickstart) {
     sh(&fleet.site, "lucia-enrollment-worker backup now; systemctl stop lucia-connector lucia-backup.timer");
@@ -110,6 +132,7 @@ fn restore_starts_the_connector(fleet: &Quickstart) {
     ok(finish_review(ok(start_review(&fleet.site, &commands)), &[]));
     sh(&fleet.site, "systemctl is-active lucia-backup.timer");
     eventually(&fleet.site, "luciactl alerts test phone");
+    sh(&fleet.site, "luciactl alerts rules | grep 'web-1.*75/2s'");
     ok(reconnect(fleet, &["web-1"]));
 }
 
@@ -239,6 +262,7 @@ fn guides_lead_to_alerts_records_and_reservations() {
         shorten_heartbeats(&fleet.servers["web-1"]);
 
         send_first_alert(fleet, &peers, &topic);
+        cross_a_threshold(fleet, &peers, &topic);
         restore_starts_the_connector(fleet);
         add_other_receivers(fleet, &peers);
         keep_records(fleet, &peers, &adguard, dig);

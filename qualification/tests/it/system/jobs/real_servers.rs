@@ -8,7 +8,7 @@ use lucia_qualification::quickstart::Quickstart;
 
 use super::owner::{assert_ends, exec, luciactl, on_both_suites, order, results};
 use super::updates::publish_packages;
-use crate::fleet::{assert_exit, sh};
+use crate::fleet::{assert_exit, mount_disk, sh};
 
 type Case = fn(&Quickstart, &Node);
 
@@ -96,22 +96,6 @@ fn mounts_over_proc_files_are_seen(fleet: &Quickstart, server: &Node) {
     sh(server, ": >/run/meminfo");
     soon(&fleet.site, "luciactl nodes | grep 'usage unknown'");
     sh(server, "umount /proc/meminfo; rm /etc/lucia-test-sample; systemctl restart lucia-node-agent");
-}
-
-/// Mounts a small ext4 disk. Its loop device is freed with the mount.
-#[expect(clippy::disallowed_methods, reason = "the nodes have no mkfs.ext4, so this machine's is used")]
-fn mount_disk(server: &Node, mount: &str) {
-    let image = format!("var/tmp/{}.img", mount.replace('/', "-"));
-    let mut mkfs = std::process::Command::new("mkfs.ext4");
-    assert!(mkfs.args(["-q", "-N", "64"]).arg(server.root().join(&image)).arg("4M").status().unwrap().success());
-    sh(
-        server,
-        &format!(
-            "test -e /dev/loop-control || mknod /dev/loop-control c 10 237
-            for n in $(seq 0 63); do test -e /dev/loop$n || mknod /dev/loop$n b 7 $n; done
-            mkdir -p {mount} && mount -o loop /{image} {mount}"
-        ),
-    );
 }
 
 fn every_full_disk_is_a_finding(fleet: &Quickstart, server: &Node) {
