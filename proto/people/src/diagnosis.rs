@@ -336,7 +336,7 @@ impl Finding {
     }
 }
 
-/// An estimate has no more than one unit.
+/// Rounds to whole minutes or hours, because the time is only an estimate.
 fn format_time_to_fill(left: Duration) -> String {
     match left.as_secs() {
         seconds @ 0..3600 => format!("{} min", seconds.div_ceil(60)),
