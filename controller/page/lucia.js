@@ -28,7 +28,13 @@ export const ACTS = { ...machines.ACTS, ...orders.ACTS, copy, menu: toggleMenu, 
 export const FORMS = { ...machines.FORMS };
 
 // Loaded only where it is used.
-const lazy = (name) => async (element) => (await import(`./${element.closest('[data-module]')?.dataset.module ?? 'jobs'}.js`)).ACTS[name]?.(element);
+const lazy = (name) => async (element) => {
+  const loading = import(`./${element.closest('[data-module]')?.dataset.module ?? 'jobs'}.js`);
+  // A refresh meanwhile could make this the button for something else.
+  element.isPressed = element.matches('button');
+  const { ACTS: acts } = await loading.finally(() => { element.isPressed = false; });
+  return acts[name]?.(element);
+};
 const started = [...document.querySelectorAll('[data-jobs], [data-module]')].map((part) => run(lazy('start'), part));
 
 async function run(act, element, button) {

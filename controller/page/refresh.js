@@ -12,7 +12,7 @@ const keyOf = (node) => node.dataset?.node ?? node.dataset?.key ?? (node.nodeNam
 // Updates `old` in place to match `fresh`, which keeps focus, scroll position and typed input.
 // It yields after each element, so that hundreds of rows do not block input.
 function* morph(old, fresh) {
-  if ('own' in old.dataset || old.isEqualNode(fresh)) return;
+  if ('own' in old.dataset || old.isPressed || old.isEqualNode(fresh)) return;
   // What a reader has filtered out or unfolded stays that way.
   if (old.matches('tr, .choose li')) fresh.hidden = old.hidden;
   if (old.nodeName === 'DETAILS') fresh.open = old.open;

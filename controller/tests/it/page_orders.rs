@@ -508,9 +508,12 @@ mod system {
         browser.go("/account");
         browser.wait_until_live();
         let end = "[data-act='end-session']";
+        // A refresh right after the click must not change which session it ends.
         browser.run(&format!(
-            "const button = document.querySelector({end}); delete button.dataset.current; \
-         button.dataset.code = '0000-0000-0000'; button.click()",
+            "return import(new URL('refresh.js', document.querySelector('script[src]').src)).then(({{ redraw }}) => {{ \
+             const button = document.querySelector({end}), fresh = button.parentElement.cloneNode(true); \
+             delete button.dataset.current; button.dataset.code = '0000-0000-0000'; button.click(); \
+             redraw(button.parentElement, fresh); }})",
             end = value!(end)
         ));
         is_beside(&browser, end);
