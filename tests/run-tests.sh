@@ -17,7 +17,8 @@ cargo=qualification/cargo.sh
 # One build for each, because beside --tests cargo ignores a test that is named.
 targets=(--tests)
 # Tests also wait, so more run at once than there are cores; the most where none boots a machine or a browser.
-at_once=$(($(nproc) + 5))
+# More than this gains nothing on a slow machine, and brings each test closer to its time limits.
+at_once=$(($(nproc) + 3))
 case $tier in
   test) wanted=. unwanted='system|soak_only|opt_in' limit=10m at_once=$(($(nproc) + 8)) ;;
   system)

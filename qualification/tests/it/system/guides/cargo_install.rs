@@ -94,15 +94,12 @@ fn programs_alone_give_a_site_and_nodes_that_run_scripts() {
 
         // An upgrade restarts each service, and puts the agent on trial.
         let install_all = format!("for program in {BIN}/lucia-*; do $program self-install || exit 1; done");
-        let pids = || {
-            sh(
-                site,
-                "systemctl show -P MainPID lucia-controller lucia-enrollment-worker lucia-connector lucia-node-agent",
-            )
-        };
-        let before = pids();
+        let pids =
+            "systemctl show -P MainPID lucia-controller lucia-enrollment-worker lucia-connector lucia-node-agent";
+        let before = sh(site, pids).split_whitespace().collect::<Vec<_>>().join("|");
         sh(site, &format!("echo >>{BIN}/{AGENT}; {install_all}; cmp {BIN}/{AGENT} /usr/local/bin/{AGENT}"));
-        assert!(pids().split_whitespace().all(|pid| pid != "0" && !before.split_whitespace().any(|old| old == pid)));
+        // The trial may be restarting the agent once more.
+        eventually(site, &format!("test $({pids} | grep -cvxE '|0|{before}') = 4"));
         sh(site, "systemctl is-active lucia-agent-watch && lucia-node-agent release confirm");
 
         block("uninstall.md#after-an-installation-with-cargo").run(root(site));
