@@ -1,6 +1,6 @@
 //! The Lucia Nodes agent. It runs on every node, generates the node's key and authenticates with it.
 //!
-//! Reading order, where each module uses only those to its left: host < apt, systemd, docker < runtime, release <
+//! Reading order, where each module uses only those to its left: host < apt, systemd, docker < runtime, health, release <
 //! directory, keys, stacks, copies < client <
 //! identity < owners < queries < inventory < usage, startup, install < managed < join < cli
 //!
@@ -11,6 +11,7 @@
 //! | [`systemd`] | the closed list of programs, and PID 1 that runs them |
 //! | [`docker`] | a read-only client of the Docker engine |
 //! | [`runtime`] | the check of Docker, Compose and NVIDIA's driver |
+//! | [`health`] | out-of-memory kills, degraded arrays and failing disks |
 //! | [`release`] | the agent's releases, and the trial of a new one |
 //! | [`directory`] | configuring, verifying and rolling back sssd and sshd |
 //! | [`keys`] | installing and revoking the SSH keys that owners ordered |
@@ -42,6 +43,7 @@ pub mod copies;
 pub mod directory;
 pub mod docker;
 pub mod ending;
+pub mod health;
 pub mod host;
 pub mod identity;
 pub mod install;

@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep};
 use super::output::InstalledPackages;
 use super::version;
 use crate::host::read_text;
-use crate::host::root::{CONTAINER_MARK, Root};
+use crate::host::root::Root;
 
 /// A machine without it reports no updates.
 pub const APT_GET: &str = "/usr/bin/apt-get";
@@ -106,14 +106,10 @@ pub fn lists_updated_at(root: &Root, now: UnixTime) -> Option<UnixTime> {
     releases.map(|name| modified(root.join(LISTS).join(name))).min()?.max(modified(refresh_stamp_path(root)))
 }
 
-fn is_container(root: &Root) -> bool {
-    root.join(CONTAINER_MARK).exists()
-}
-
 /// Returns an installed kernel that is newer than the running one. A container runs its host's.
 #[must_use]
 pub fn newer_installed_kernel(root: &Root) -> Option<String> {
-    if is_container(root) {
+    if root.is_container() {
         return None;
     }
     let running = read_text(&root.join("proc/sys/kernel/osrelease"), 256).ok()?;
@@ -127,7 +123,7 @@ pub fn newer_installed_kernel(root: &Root) -> Option<String> {
 pub fn is_reboot_required(root: &Root) -> bool {
     let packages = read_text(&root.join("run/reboot-required.pkgs"), 64 * 1024).unwrap_or_default();
     let is_for_kernel = !packages.is_empty() && packages.lines().all(|name| name.starts_with("linux-"));
-    (root.join("run/reboot-required").exists() && !(is_for_kernel && is_container(root)))
+    (root.join("run/reboot-required").exists() && !(is_for_kernel && root.is_container()))
         || newer_installed_kernel(root).is_some()
 }
 

@@ -58,6 +58,8 @@ pub struct ContainerState {
     /// Why its last start failed; empty if it did not.
     #[serde(default)]
     pub error: String,
+    #[serde(default, rename = "OOMKilled")]
+    pub oom_killed: bool,
 }
 
 #[derive(Clone, Debug, Deserialize)]
@@ -65,7 +67,10 @@ pub struct ContainerState {
 pub struct ServiceConfig {
     /// The name by which it asked for its image.
     pub image: String,
+    #[serde(deserialize_with = "labels_or_none")]
     pub labels: ServiceLabels,
+    #[serde(default)]
+    pub open_stdin: bool,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -116,7 +121,19 @@ pub struct ListedService {
     pub state: String,
     /// As `docker ps` shows it: `Up 2 hours (healthy)`, `Exited (1) 5 minutes ago`.
     pub status: String,
+    #[serde(deserialize_with = "labels_or_none")]
     pub labels: ServiceLabels,
+}
+
+fn labels_or_none<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<ServiceLabels, D::Error> {
+    Option::deserialize(deserializer).map(Option::unwrap_or_default)
+}
+
+impl ServiceLabels {
+    #[must_use]
+    pub fn is_one_off(&self) -> bool {
+        self.one_off == "True"
+    }
 }
 
 impl ServiceContainer {
@@ -180,6 +197,11 @@ impl DockerClient<'_> {
     pub async fn list_services(self) -> Result<Vec<ListedService>, Failure> {
         let filter = label_filter("com.docker.compose.oneoff", "False");
         Ok(self.get_json(&format!("/containers/json?all=1&{filter}")).await?.unwrap_or_default())
+    }
+
+    /// Returns all containers, also stopped ones.
+    pub async fn list_containers(self) -> Result<Vec<ListedService>, Failure> {
+        Ok(self.get_json("/containers/json?all=1").await?.unwrap_or_default())
     }
 
     /// Returns a container, unless it is gone.

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 /// systemd creates it in a container.
-pub const CONTAINER_MARK: &str = "/run/systemd/container";
+const CONTAINER_MARK: &str = "/run/systemd/container";
 /// The agent's required path on an installed system.
 pub const AGENT_BINARY: &str = "/usr/lib/lucia/agent/lucia-node-agent";
 /// The agent's releases, and the links to them.
@@ -22,6 +22,12 @@ impl Root {
     #[must_use]
     pub fn system() -> Self {
         Self(PathBuf::from("/"))
+    }
+
+    /// Returns whether this machine is a container, which shares its host's kernel.
+    #[must_use]
+    pub fn is_container(&self) -> bool {
+        self.join(CONTAINER_MARK).exists()
     }
 
     /// Uses a test's directory as the root.

@@ -3,7 +3,7 @@
 use lucia_proto::base::limits::MEMORY_BYTES_MAX;
 
 use crate::host::read;
-use crate::host::root::{CONTAINER_MARK, Root};
+use crate::host::root::Root;
 
 pub(crate) const MEMINFO: &str = "/proc/meminfo";
 const ARCSTATS: &str = "/proc/spl/kstat/zfs/arcstats";
@@ -31,7 +31,7 @@ pub(crate) fn gather(root: &Root) -> Option<Memory> {
 /// Returns the bytes that ZFS gives back on demand, which the kernel counts as used.
 fn reclaimable_zfs_cache(root: &Root) -> Option<u64> {
     // A container sees its host's cache.
-    let stats = read::text(&root.join(ARCSTATS), MEMINFO_MAX).filter(|_| !root.join(CONTAINER_MARK).exists())?;
+    let stats = read::text(&root.join(ARCSTATS), MEMINFO_MAX).filter(|_| !root.is_container())?;
     let bytes = |name| {
         let mut rows = stats.lines().map(str::split_ascii_whitespace);
         rows.find_map(|mut row| (row.next() == Some(name)).then(|| row.nth(1)))??.parse::<u64>().ok()

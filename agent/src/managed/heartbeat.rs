@@ -23,6 +23,7 @@ use lucia_proto::node::agent;
 use lucia_proto::node::agent::KeyStorage;
 use lucia_proto::node::agent_update::PACKAGE_VERSION;
 use lucia_proto::node::faults::{FAULTS, Faults, StateDiskFault};
+use lucia_proto::node::health::{AreaHealth, HEALTH, Health};
 use lucia_proto::node::heartbeat::{DirectoryReport, Heartbeat, HeartbeatFields, Runtime, late_chain_value};
 use lucia_proto::node::packages::INSTALLED_PACKAGES;
 use lucia_proto::node::queries::QueryKind;
@@ -142,6 +143,17 @@ pub fn build_heartbeat(
     })
 }
 
+/// Leaves out the names of what the policy lets no query list.
+fn allowed_health(mut health: Health, policy: &Policy) -> Health {
+    for (area, query) in [(&mut health.oom_kills, QueryKind::Services), (&mut health.containers, QueryKind::Containers)]
+    {
+        if !policy.queries.contains(&query) {
+            *area = AreaHealth::default();
+        }
+    }
+    health
+}
+
 /// Reports that the node is alive.
 pub struct HeartbeatLoop<'a, T> {
     client: Client<T>,
@@ -154,6 +166,8 @@ pub struct HeartbeatLoop<'a, T> {
     details: bool,
     /// The same for [`FAULTS`].
     faults: bool,
+    /// The same for [`HEALTH`].
+    health: bool,
     /// Why a part of the last reply could not be saved.
     write_fault: Option<StateDiskFault>,
     /// The status report of which the last reply wanted a page, and that page's offset.
@@ -190,6 +204,7 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
             starts: None,
             details: false,
             faults: false,
+            health: false,
             write_fault: None,
             wanted_page: None,
             booted_at: None,
@@ -316,6 +331,7 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
         }
         self.shared.contact.send_replace(report.start_id.clone().filter(|_| extensions.get(REQUESTS).is_some()));
         (self.details, self.faults) = (extensions.get(DETAILS).is_some(), extensions.get(FAULTS).is_some());
+        self.health = extensions.get(HEALTH).is_some();
         if let Some(list) = self.installed.list().filter(|_| extensions.get(INSTALLED_PACKAGES).is_some()) {
             self.shared.outbox.send_modify(|outbox| _ = outbox.packages.get_or_insert_with(|| (Arc::clone(list), 0)));
         }
@@ -354,6 +370,7 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
         readings.detail.faults = readings.detail.faults.filter(|_| self.faults).map(|disks| Faults {
             units: self.shared.faulty_units.borrow().clone().filter(|_| policy.queries.contains(&QueryKind::Services)),
             state_disk: disks.state_disk.or(self.write_fault),
+            health: self.health.then(|| Box::new(allowed_health(self.shared.health.borrow().clone(), policy))),
             ..disks
         });
         let directory = self.shared.directory_gate.borrow().report.clone();

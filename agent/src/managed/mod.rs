@@ -15,6 +15,7 @@
 //! | `jobs` | starts, adopts and stops jobs | with each reply; at least every second while there is a job |
 //! | `schedules` | queues the runs that are due | when one is due; with each reply; 30 s |
 //! | `results` | reports on jobs and sends answers, until acknowledged | when there is something to send |
+//! | `health` | looks for out-of-memory kills, failed containers and degraded arrays; asks the disks | 30 s; each hour |
 //! | `updates` | has apt count the waiting updates | after 2 min, then 6 h ± a tenth; when asked; after an installation |
 //! | `trial` | reads the agent's own updates, and reports to the watcher | with each reply; twice a second during a trial |
 //! | `removal` | fetches the worker's notice that this node is removed | when a reply or a refusal suggests one |
@@ -25,6 +26,7 @@
 
 pub mod certificate;
 pub mod directory;
+mod health;
 pub mod heartbeat;
 mod jobs;
 pub mod keys;
@@ -187,6 +189,7 @@ pub async fn run_loops_until_exit<T: Transport>(
         why = Box::pin(sample_usage_forever(sampler, &runner, installed, &shared)) => broke("usage", why),
         why = Box::pin(runtime) => broke("runtime", why),
         why = Box::pin(nvidia) => broke("nvidia", why),
+        why = Box::pin(health::watch_health_forever(&runner, &root, &shared)) => broke("health", why),
         why = Box::pin(stacks) => broke("stacks", why),
         why = Box::pin(certificate.run_until_fatal_error()) => broke("certificate", why),
         why = Box::pin(directory.run_until_fatal_error()) => broke("directory", why),

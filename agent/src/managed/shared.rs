@@ -14,6 +14,7 @@ use lucia_proto::base::time::{Clock, UnixTime};
 use lucia_proto::node::agent::KeyStorage;
 use lucia_proto::node::agent_update::LastUpdate;
 use lucia_proto::node::faults::FaultyUnits;
+use lucia_proto::node::health::Health;
 use lucia_proto::node::heartbeat::{DirectoryReport, Runtime};
 use lucia_proto::node::packages::PackageList;
 use lucia_proto::node::queries::QueryAnswer;
@@ -123,6 +124,8 @@ pub struct DaemonState {
     pub failed_units: watch::Sender<Option<u32>>,
     /// Which units have failed or keep restarting, or `None` while that is unknown.
     pub faulty_units: watch::Sender<Option<FaultyUnits>>,
+    /// What the health loop has found.
+    pub health: watch::Sender<Health>,
     /// This instance, while heartbeats succeed and the controller accepts requests and results. Republished with each
     /// heartbeat.
     pub contact: watch::Sender<Option<StartId>>,
@@ -173,6 +176,7 @@ impl DaemonState {
             stacks: watch::Sender::default(),
             failed_units: watch::Sender::new(Some(0)),
             faulty_units: watch::Sender::new(None),
+            health: watch::Sender::default(),
             contact: watch::Sender::default(),
             wake: tokio::sync::Notify::new(),
             suspect_removal: tokio::sync::Notify::new(),

@@ -34,6 +34,7 @@ mod images;
 mod lifecycle;
 pub mod monitor;
 pub mod outcome;
+pub mod outside;
 mod prepare;
 mod project;
 pub mod record;

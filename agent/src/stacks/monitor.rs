@@ -20,15 +20,15 @@ use crate::docker::DockerClient;
 use crate::docker::project::ListedService;
 use crate::host::root::Root;
 
-const LIST_LIMIT: Duration = Duration::from_secs(10);
+pub(super) const LIST_LIMIT: Duration = Duration::from_secs(10);
 /// Docker does not describe a container while it waits for that container's share.
-const INSPECT_LIMIT: Duration = Duration::from_secs(2);
+pub(super) const INSPECT_LIMIT: Duration = Duration::from_secs(2);
 /// Containers of one stack that are inspected in one round.
 const INSPECTED_MAX: usize = 8;
 /// A share inside a stack's directory may hang.
 const COMPARE_LIMIT: Duration = Duration::from_secs(2);
 /// The exit codes of a program that ends because `docker stop` has signaled it.
-const STOPPED_CODES: [i32; 4] = [0, 130, 137, 143];
+pub(super) const STOPPED_CODES: [i32; 4] = [0, 130, 137, 143];
 
 /// The stacks of this node.
 #[derive(Debug, Default)]
@@ -118,7 +118,7 @@ pub async fn survey_stacks(
     survey
 }
 
-async fn mark_crashing(
+pub(super) async fn mark_crashing(
     docker: DockerClient<'_>,
     containers: &mut [ListedService],
     known: &mut BTreeMap<ContainerName, RestartHistory>,

@@ -20,7 +20,7 @@ pub(super) type Properties = Vec<(&'static str, Variant<'static>)>;
 pub enum Sandbox {
     /// Read the system and talk to its services.
     ReadOnly,
-    /// Like [`Sandbox::ReadOnly`], with devices for nvidia-smi and the TPM, and a thread per processor for Docker's client.
+    /// Like [`Sandbox::ReadOnly`], with devices for nvidia-smi, smartctl and the TPM, and a thread per processor for Docker's client.
     RuntimeCheck,
     /// Like [`Sandbox::ReadOnly`], and change the agent's releases.
     AgentUpdate,

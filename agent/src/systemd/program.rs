@@ -25,6 +25,8 @@ pub const SSHD_CONFIG: &str = "/etc/ssh/sshd_config";
 pub const DOCKER: &str = "/usr/bin/docker";
 /// The program through which NVIDIA's driver reports.
 pub const NVIDIA_SMI: &str = "/usr/bin/nvidia-smi";
+/// Reads a disk's S.M.A.R.T. data.
+pub const SMARTCTL: &str = "/usr/sbin/smartctl";
 const SSSD_STATE: &str = "/var/lib/sss";
 /// The caches of the fleet's domain, and those that sssd rebuilds at each start.
 const SSSD_CACHES: [&str; 7] = [
@@ -38,6 +40,16 @@ const SSSD_CACHES: [&str; 7] = [
 ];
 /// Maximum names per lookup, since the argument list is limited.
 pub const LOOK_UP_MAX: usize = 64;
+
+lucia_proto::checked_text! {
+    /// The kernel's name for a SCSI, SATA or NVMe disk.
+    DiskName, BadDiskName, "a disk's name, such as sda or nvme0n1",
+    |text| {
+        let is_nvme = |numbers: &str| numbers.splitn(2, 'n').all(crate::host::read::is_all_digits);
+        let is_scsi = |letters: &str| !letters.is_empty() && letters.bytes().all(|byte| byte.is_ascii_lowercase());
+        text.strip_prefix("nvme").is_some_and(is_nvme) || text.strip_prefix("sd").is_some_and(is_scsi)
+    }
+}
 
 /// A program and its variable arguments. Having one proves that every argument was validated.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -67,6 +79,15 @@ pub enum Program {
     CheckRelease(Digest),
     /// Entries of the journal that are at least this severe, in the export format.
     ReadJournal(JournalFilter, Option<LogPriority>, JournalRange),
+    /// Prints the out-of-memory kills of this boot since then, the latest first.
+    ReadOomKills(UnixTime),
+    /// Prints a disk's S.M.A.R.T. data, unless it sleeps.
+    ReadSmart {
+        /// The disk.
+        disk: DiskName,
+        /// Whether it is known to be a SATA disk, which finding out might wake.
+        is_ata: bool,
+    },
     /// Prints the version of Compose.
     ShowComposeVersion,
     /// Starts a stack's container, which Docker could not start because a share was unreachable.
@@ -147,6 +168,10 @@ fn search_pattern(text: &SearchText) -> String {
     };
     text.as_str().chars().map(any_case).collect()
 }
+
+/// The kernel's line for a kill, and PID 1's, by fields that no other process can set.
+const OOM_KILLS: &str = "--quiet --all --boot --no-hostname --output=short-unix --reverse --lines=200 --grep=^oom-kill:|OOM \
+                         _TRANSPORT=kernel + _PID=1 MESSAGE_ID=fe6faa94e7774663a0da52717891d8ef";
 
 /// Room for 5,000 entries with their cursors.
 pub const JOURNAL_BYTES_MAX: usize = 3 << 20;
@@ -285,6 +310,25 @@ impl Program {
                 path: format!("{RELEASES_HOME}/releases/{id}/lucia-node-agent").into(),
                 arguments: ["release", "check"].map(str::to_owned).to_vec(),
                 ..getent("check-release", &[])
+            },
+            Self::ReadOomKills(since) => Invocation {
+                path: "/bin/journalctl".into(),
+                arguments: OOM_KILLS
+                    .split(' ')
+                    .map(str::to_owned)
+                    .chain([format!("--since=@{}", since.secs())])
+                    .collect(),
+                ..getent("oom-kills", &[])
+            },
+            Self::ReadSmart { disk, is_ata } => Invocation {
+                path: SMARTCTL.into(),
+                arguments: ["--json=c", "--nocheck=standby,3", "--health", "--attributes"]
+                    .into_iter()
+                    .chain([if *is_ata { "--device=sat" } else { "--device=auto" }, &format!("/dev/{disk}")])
+                    .map(str::to_owned)
+                    .collect(),
+                sandbox: Sandbox::RuntimeCheck,
+                ..getent("smartctl", &[])
             },
             Self::ShowComposeVersion => Invocation {
                 path: DOCKER.into(),

@@ -65,6 +65,7 @@ pub(super) fn disk_faults(root: &Root) -> Faults {
         |disk: &LocalFileSystem<'_>| disk.reachable_at.iter().any(|point| is_read_only_in_fstab(&fstab, point));
     let read_only = local_file_systems(&mountinfo).into_iter().filter(|disk| disk.is_read_only && !is_intended(disk));
     Faults {
+        health: None,
         units: None,
         read_only_disks: read_only.filter_map(|disk| Text::from_str_lossy(&unescape_mount(disk.name))).collect(),
         state_disk: state_disk_fault(root),

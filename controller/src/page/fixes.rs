@@ -3,6 +3,7 @@
 use lucia_people::diagnosis::disks::ignore_label;
 use lucia_people::diagnosis::{Finding, NodeFault};
 use lucia_proto::base::ids::NodeId;
+use lucia_proto::node::health::HealthArea;
 use lucia_proto::node::usage::MORE_DISKS;
 
 /// The button beside a finding.
@@ -30,6 +31,10 @@ pub(super) fn fix_button(finding: &Finding, node: &NodeId) -> Option<FixButton> 
         Finding::UpdateCheckFailed(..) => FixButton::CheckUpdates,
         Finding::Revoked(..) | Finding::Blocked(_) | Finding::Left(_) => FixButton::RemoveNode,
         Finding::FailedUnits(..) | Finding::Fault(_, NodeFault::MoreUnits(_)) => FixButton::RestartUnits,
+        Finding::Fault(_, NodeFault::Health(HealthArea::Containers, container)) => {
+            let name: String = form_urlencoded::byte_serialize(container.name.as_str().as_bytes()).collect();
+            link("Read its log", &format!("/logs#node={node}&source=container:{name}"))
+        }
         Finding::Fault(_, fault) => {
             let service: String =
                 form_urlencoded::byte_serialize(fault.service_to_restart()?.as_str().as_bytes()).collect();

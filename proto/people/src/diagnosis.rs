@@ -4,6 +4,7 @@
 mod clone_cause;
 pub mod disks;
 mod faults;
+mod health;
 mod next_step;
 pub mod node_status;
 mod readiness;

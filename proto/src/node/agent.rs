@@ -115,6 +115,7 @@ pub fn supported_features() -> Features {
         LABELS,
         WITHDRAWAL,
         FAULTS,
+        crate::node::health::HEALTH,
         LOG_SEARCH,
         WHOLE_OUTPUT,
         crate::owners::rules::RULES,

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::base::bounded::{Counted, Text};
+use crate::node::health::Health;
 
 /// The feature of an agent that can send the heartbeat's `usage.faults` and `updates.detail.gaps`. It sends them only
 /// while the last reply's `extensions` had a member of this name.
@@ -20,6 +21,8 @@ pub struct Faults {
     pub read_only_disks: Counted<Text<1, 128>, 4>,
     /// Why the agent cannot save orders.
     pub state_disk: Option<StateDiskFault>,
+    /// See [`HEALTH`](super::health::HEALTH).
+    pub health: Option<Box<Health>>,
 }
 
 /// The units that have failed or keep restarting.

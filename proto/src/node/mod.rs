@@ -8,6 +8,7 @@ pub mod enrollment;
 pub mod faults;
 pub mod feature;
 pub mod first_contact;
+pub mod health;
 pub mod heartbeat;
 pub(crate) mod instance;
 pub mod interface;

@@ -519,8 +519,12 @@ fn rules() -> Value {
 }
 
 fn usage() -> Value {
+    let area = json!({"faults": list_of_one(json!({"name": "a", "state": "is broken"})), "isComplete": true});
     json!({
-        "faults": {"units": list_of_one(json!({"name": "a", "isRestarting": true})), "readOnlyDisks": list_of_one("/"), "stateDisk": "full"},
+        "faults": {
+            "units": list_of_one(json!({"name": "a", "isRestarting": true})), "readOnlyDisks": list_of_one("/"), "stateDisk": "full",
+            "health": {"oomKills": area, "containers": area, "arrays": area, "disks": area},
+        },
         "disks": [{"mount": "/", "totalBytes": 2, "availableBytes": 1, "inodesPercent": 1}],
         "network": [{"name": "eth0", "receivedPerSecond": 1, "sentPerSecond": 1}],
     })

@@ -12,6 +12,7 @@ use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::agent::{EXTENSIONS, STALE_USAGE, SupportedKinds};
 use lucia_proto::node::faults::FAULTS;
+use lucia_proto::node::health::HEALTH;
 use lucia_proto::node::heartbeat::{Heartbeat, HeartbeatFields, HeartbeatReply};
 use lucia_proto::node::packages::INSTALLED_PACKAGES;
 use lucia_proto::node::report::{NodeCall, Purpose};
@@ -131,8 +132,8 @@ impl Fleet {
         }
         if caller != CallerKind::Refused && [EXTENSIONS, DETAILS].iter().all(|name| heartbeat.features.has(name)) {
             extensions = extensions.with(DETAILS, "1");
-            if heartbeat.features.has(FAULTS) {
-                extensions = extensions.with(FAULTS, "1");
+            for name in [FAULTS, HEALTH].into_iter().filter(|name| heartbeat.features.has(name)) {
+                extensions = extensions.with(name, "1");
             }
         }
         if allowed == AllowedCalls::Withdrawing && heartbeat.features.has(EXTENSIONS) {

@@ -22,6 +22,9 @@ use crate::api::mutes::{AlertSelector, MUTED_ALERTS_MAX};
 pub const CONNECTOR_REPORT_MAX: usize = 2 * MACHINES_MAX * 256;
 /// The maximum number of findings of one node.
 pub const NODE_FINDINGS_MAX: usize = 16;
+/// More than there are kinds of alert. One that is missing from a list of undetermined ones would be closed.
+const ALERT_KINDS_MAX: usize = 128;
+const _: () = assert!(AlertKind::ALL.len() <= ALERT_KINDS_MAX);
 /// The maximum number of findings of the site.
 pub const SITE_FINDINGS_MAX: usize = 256;
 
@@ -84,7 +87,7 @@ pub struct NodeSnapshot {
     pub findings: List<AlertFinding, NODE_FINDINGS_MAX>,
     /// The alerts for which it currently reports too little.
     #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
-    pub undetermined: List<AlertName, NODE_FINDINGS_MAX>,
+    pub undetermined: List<AlertName, ALERT_KINDS_MAX>,
 }
 
 impl NodeSnapshot {

@@ -4,12 +4,14 @@ use lucia_proto::base::bounded::Counted;
 use lucia_proto::base::names::{Hostname, UnitName};
 use lucia_proto::base::text::{escape, pluralize};
 use lucia_proto::node::faults::{Faults, FaultyUnit, StateDiskFault};
+use lucia_proto::node::health::{HealthArea, HealthFault};
 use lucia_proto::node::heartbeat::{UpdateState, Updates};
 use lucia_proto::node::updates::{KeptBack, KeptBackReason, UpdateGaps};
 use lucia_proto::node::usage::MountPoint;
 use lucia_proto::orders::ServiceName;
 
 use super::disks::{ignore_label, is_ignored};
+use super::health;
 use crate::api::host_api::NodeLine;
 
 /// One such problem.
@@ -27,6 +29,10 @@ pub enum NodeFault {
     Unit(FaultyUnit),
     /// So do this many others.
     MoreUnits(u32),
+    /// A process was killed, or a container, an array or a disk does not work.
+    Health(HealthArea, HealthFault),
+    /// The same holds for this many others.
+    MoreHealth(HealthArea, u32),
     /// apt has no source of security updates.
     NoSecuritySource,
     /// This package's security update is not installed with the others.
@@ -54,13 +60,17 @@ pub fn has_update_findings(updates: &Updates) -> bool {
 /// Returns the faults of a node, most urgent first.
 pub(super) fn node_faults(node: &NodeLine, faults: Option<&Faults>, updates: Option<&Updates>) -> Vec<NodeFault> {
     let mut found = Vec::from_iter(node.has_invalid_policy.then_some(NodeFault::InvalidPolicy));
-    if let Some(Faults { units, read_only_disks, state_disk }) = faults {
+    if let Some(Faults { units, read_only_disks, state_disk, health }) = faults {
         found.extend(state_disk.map(NodeFault::StateDisk));
         let watched = read_only_disks.first.iter().filter(|mount| !is_ignored(node, mount.as_str()));
         found.extend(watched.cloned().map(NodeFault::ReadOnlyDisk));
         found.extend(unlisted(read_only_disks).filter(|_| !is_ignored(node, "more")).map(NodeFault::MoreReadOnlyDisks));
         found.extend(units.iter().flat_map(|units| units.first.iter().cloned().map(NodeFault::Unit)));
         found.extend(units.as_ref().and_then(unlisted).map(NodeFault::MoreUnits));
+        for (area, read) in health.iter().flat_map(|health| health.areas()) {
+            found.extend(read.faults.first.iter().map(|fault| NodeFault::Health(area, fault.clone())));
+            found.extend(unlisted(&read.faults).map(|count| NodeFault::MoreHealth(area, count)));
+        }
     }
     if let Some(gaps) = updates.and_then(gaps_of) {
         found.extend(gaps.lacks_security_source.then_some(NodeFault::NoSecuritySource));
@@ -96,6 +106,8 @@ impl NodeFault {
                 format!("{:.100} {}", escape(name.as_str()), if *is_restarting { "keeps restarting" } else { "failed" })
             }
             Self::MoreUnits(count) => more(count, "failed service"),
+            Self::Health(area, fault) => health::summarize(*area, fault),
+            Self::MoreHealth(area, count) => health::summarize_more(*area, *count),
             Self::NoSecuritySource => "no security source".to_owned(),
             Self::BlockedFix(package) => format!("security update of {} blocked", escape(package.name.as_str())),
             Self::MoreBlockedFixes(count) => more(count, "blocked security update"),
@@ -140,7 +152,11 @@ impl NodeFault {
                     restart.unwrap_or_default()
                 )
             }
-            Self::MoreUnits(_) => format!("it has {summary}. See which: luciactl services {node}"),
+            Self::MoreUnits(_) | Self::MoreHealth(HealthArea::Containers, _) => {
+                format!("it has {summary}. See which: luciactl services {node}")
+            }
+            Self::Health(area, fault) => health::describe(*area, fault, node),
+            Self::MoreHealth(..) => format!("it has {summary}. They are named once the others have cleared"),
             Self::NoSecuritySource => format!(
                 "apt has no source of security updates, so they are neither counted nor installed. Add the suite \
                  CODENAME-security to the sources in /etc/apt on the node. {check}"

@@ -75,6 +75,30 @@ fn each_fault_reaches_why_the_list_and_alerts() {
 }
 
 #[test]
+fn faults_of_health_alert_and_close_only_when_known() {
+    let story = JobFixture::new();
+    let area =
+        |name: &str| value!({"faults": counted(&[value!({"name": name, "state": "is bad"})]), "isComplete": true});
+    let health = value!({"oomKills": area("java in a.service"), "containers": area("$(b)"), "arrays": area("md0"), "disks": area("sda")});
+    let mut faults = value!({"readOnlyDisks": counted(&[]), "health": health});
+    let gaps = value!({"blockedFixes": counted(&[]), "lacksSecuritySource": false, "hasUnknownOldLibraries": false});
+    let kinds = [AlertKind::OomKill, AlertKind::ContainerFailed, AlertKind::ArrayDegraded, AlertKind::DiskFailing];
+    let undetermined = |node: &NodeSnapshot| kinds.map(|kind| node.undetermined.contains(&kind.name()));
+    let node = story.report_faults(&faults, &gaps);
+    let expected = ["array-degraded md0", "disk-failing sda", "container-failed $(b)", "oom-kill java in a.service"];
+    assert_eq!(keys(&node)[..4], expected);
+    assert!(node.findings.iter().all(|it| it.text.as_str().matches("$(").count() <= 1), "no command has that name");
+    assert_eq!(undetermined(&node), [false; 4]);
+
+    faults["health"]["containers"]["faults"]["count"] = value!(9);
+    faults["health"]["disks"]["isComplete"] = value!(false);
+    let node = story.report_faults(&faults, &gaps);
+    assert!(keys(&node).contains(&"container-failed more".to_owned()));
+    assert_eq!(undetermined(&node), [false, true, false, true]);
+    assert_eq!(undetermined(&story.report_faults(&value!({"readOnlyDisks": counted(&[])}), &gaps)), [true; 4]);
+}
+
+#[test]
 fn older_agent_resolves_no_fault_and_refuses_a_search() {
     let story = JobFixture::new();
     let node = story.report_members(r#"["extensions","requests","logs"]"#, r#","extensions":{"units.failed":"2"}"#);

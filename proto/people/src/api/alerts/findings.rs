@@ -7,6 +7,7 @@ use lucia_proto::base::bounded::Text;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::text::{escape, pluralize};
 use lucia_proto::base::time::UnixTime;
+use lucia_proto::node::health::Health;
 use lucia_proto::node::heartbeat::UpdateState;
 use lucia_proto::node::phase::MachinePhase;
 use lucia_proto::node::usage::UsageDetail;
@@ -162,6 +163,10 @@ pub fn undetermined_kinds(
     if node.systemd_unreachable || faults.is_some_and(|faults| faults.units.is_none()) {
         kinds.push(AlertKind::ServicesFailed);
     }
+    let unread = Health::default();
+    let health = faults.and_then(|faults| faults.health.as_deref()).unwrap_or(&unread);
+    let incomplete = health.areas().into_iter().filter(|(_, read)| !read.is_complete);
+    kinds.extend(incomplete.map(|(area, _)| AlertKind::of_area(area)));
     // Any subject may be among those that the node does not name.
     kinds.extend(diagnosis.findings.iter().filter_map(|finding| match finding {
         Finding::FailedUnits(..) | Finding::Fault(_, NodeFault::MoreUnits(_)) => Some(AlertKind::ServicesFailed),
@@ -169,6 +174,7 @@ pub fn undetermined_kinds(
         Finding::Fault(_, NodeFault::MoreBlockedFixes(_) | NodeFault::NoSecuritySource) => {
             Some(AlertKind::SecurityBlocked)
         }
+        Finding::Fault(_, NodeFault::MoreHealth(area, _)) => Some(AlertKind::of_area(*area)),
         Finding::MoreDisks(_) => Some(AlertKind::DiskFull),
         Finding::StatesUnknown(_) => Some(AlertKind::SshKeys),
         _ => None,

@@ -1,6 +1,7 @@
 //! The stable name and the severity of each kind of alert.
 
 use lucia_proto::checked_text;
+use lucia_proto::node::health::HealthArea;
 use serde::{Deserialize, Serialize};
 use strum::{Display, EnumString, IntoStaticStr, VariantArray};
 
@@ -52,7 +53,7 @@ macro_rules! alert_kinds {
 alert_kinds! {
     Critical: SiteCutOff Offline Frozen CertificateExpired ControllerDown WorkerDown;
     Warning: NodeRemoved NeverSeen Certificate Directory DiskFull DiskFilling DiskReadOnly DiskUnmeasured AgentDisk UsageUnknown
-        CpuBusy LoadHigh MemoryFull SwapFull Temperature
+        CpuBusy LoadHigh MemoryFull SwapFull Temperature OomKill ContainerFailed ArrayDegraded DiskFailing
         OrdersPaused SshKeys UpdateFailed
         SecurityBlocked AgentUpdate SystemdUnreachable ServicesFailed Stack Schedule OrderFailed OrderRefused
         RejectedClone RecordConflict Failover Ca Backup ReceiverFailing MessagesDropped ConnectorFailing;
@@ -74,6 +75,15 @@ impl AlertKind {
             Measure::Swap => Self::SwapFull,
             Measure::Disk => Self::DiskFull,
             Measure::Temperature => Self::Temperature,
+        }
+    }
+
+    pub(super) const fn of_area(area: HealthArea) -> Self {
+        match area {
+            HealthArea::OomKills => Self::OomKill,
+            HealthArea::Containers => Self::ContainerFailed,
+            HealthArea::Arrays => Self::ArrayDegraded,
+            HealthArea::Disks => Self::DiskFailing,
         }
     }
 
@@ -114,6 +124,8 @@ impl NodeFault {
             Self::MoreReadOnlyDisks(_) => (AlertKind::DiskReadOnly, MORE),
             Self::Unit(unit) => (AlertKind::ServicesFailed, unit.name.as_str()),
             Self::MoreUnits(_) => (AlertKind::ServicesFailed, MORE),
+            Self::Health(area, fault) => (AlertKind::of_area(*area), fault.name.as_str()),
+            Self::MoreHealth(area, _) => (AlertKind::of_area(*area), MORE),
             Self::NoSecuritySource => (AlertKind::SecurityBlocked, "apt sources"),
             Self::BlockedFix(package) => (AlertKind::SecurityBlocked, package.name.as_str()),
             Self::MoreBlockedFixes(_) => (AlertKind::SecurityBlocked, MORE),

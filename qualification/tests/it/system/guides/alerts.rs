@@ -4,13 +4,14 @@ use std::fs;
 use std::time::Duration;
 
 use lucia_qualification::backup::{SAVED_BACKUP, fill_in_block, finish_review, reconnect, start_review};
+use lucia_qualification::docker::{self, IMPORT_IMAGE};
 use lucia_qualification::guide::block_text;
 use lucia_qualification::node::Node;
 use lucia_qualification::packages::Suite;
 use lucia_qualification::peers::{API_KEY, PASSWORD, PeerProcess, Peers};
 use lucia_qualification::quickstart::Quickstart;
 use lucia_qualification::wait::wait_every;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::reader::{Block, block, finish, lend_program, owner, remove_name_server, root, shorten_heartbeats};
 use crate::fleet::{after_setup, assert_exit, eventually, mount_disk, ok, sh};
@@ -123,6 +124,33 @@ fn cross_a_threshold(fleet: &Quickstart, peers: &Peers, topic: &str) {
     sh(server, "umount /srv/data");
 }
 
+/// Waits for a message that opens or resolves an alert with these words.
+#[track_caller]
+fn wait_for_message(peers: &Peers, topic: &str, is_resolved: bool, words: &str) {
+    let is_wanted = |message: &Value| {
+        message["title"].as_str().is_some_and(|title| title.starts_with("Resolved") == is_resolved)
+            && message.to_string().contains(words)
+    };
+    wait_until(words, || ok(peers.ntfy_messages(topic)).iter().any(is_wanted));
+}
+
+fn break_containers(fleet: &Quickstart, peers: &Peers, topic: &str) {
+    let server = &fleet.servers["web-1"];
+    ok(docker::install(server));
+    sh(server, IMPORT_IMAGE);
+    sh(
+        server,
+        "run='docker run -d --network none --stop-timeout 0 --name'
+        $run stopped app:1 sleep 900; docker stop stopped; $run dies app:1 sh -c 'exit 3'
+        $run ill --health-cmd 'test -e /well' --health-interval 1s --health-retries 1 app:1 sleep 900",
+    );
+    let alerts = ["container dies exited with code 3", "container ill is unhealthy"];
+    alerts.iter().for_each(|words| wait_for_message(peers, topic, false, words));
+    assert!(!sh(&fleet.site, "luciactl why web-1").contains("container stopped"));
+    sh(server, "docker rm --force dies ill");
+    alerts.iter().for_each(|words| wait_for_message(peers, topic, true, words));
+}
+
 /// As on a new host, where the connector's package is installed before its credentials are back.
 fn restore_starts_the_connector(fleet: &Quickstart) {
     sh(&fleet.site, "lucia-enrollment-worker backup now; systemctl stop lucia-connector lucia-backup.timer");
@@ -175,7 +203,7 @@ fn add_other_receivers(fleet: &Quickstart, peers: &Peers) {
 
 fn keep_records(fleet: &Quickstart, peers: &Peers, adguard: &PeerProcess, dig: impl Fn(&str) -> String) {
     let (site, server, unifi) = (&fleet.site, &fleet.servers["web-1"], ok(peers.python("unifi-os")));
-    let mac = sh(server, "ip -o link | grep -o 'ether [^ ]*'").replace("ether", "").trim().to_owned();
+    let mac = sh(server, "ip -o link show eth0 | grep -o 'ether [^ ]*'").replace("ether", "").trim().to_owned();
     ok(peers.update_unifi(&unifi, &json!([{"mac": mac, "ip": "10.73.0.13"}])));
     write_secret(site, "adguard.password", PASSWORD);
     write_secret(site, "unifi.key", API_KEY);
@@ -263,6 +291,7 @@ fn guides_lead_to_alerts_records_and_reservations() {
 
         send_first_alert(fleet, &peers, &topic);
         cross_a_threshold(fleet, &peers, &topic);
+        break_containers(fleet, &peers, &topic);
         restore_starts_the_connector(fleet);
         add_other_receivers(fleet, &peers);
         keep_records(fleet, &peers, &adguard, dig);
@@ -273,4 +302,43 @@ fn guides_lead_to_alerts_records_and_reservations() {
         wait_until("the record is deleted", || dig("web-2").is_empty());
         move_to_another_host(fleet);
     });
+}
+
+mod soak_only {
+    use super::*;
+
+    /// The node gets its host's kernel log, which a container lacks, and the host's processors count as its own.
+    #[test]
+    fn real_kill_and_busy_cpu_alert_and_resolve() {
+        after_setup("kill-alerts", Suite::Trixie, 1, |_, fleet| {
+            let (peers, server) = (ok(Peers::new(Some(&fleet.site))), &fleet.servers["web-1"]);
+            let ntfy = ok(peers.ntfy());
+            let topic = format!("{}/servers", ntfy.url);
+            sh(&fleet.site, SHORTEN_DELAYS);
+            block("alerts.md#set-up-the-connector").run(root(&fleet.site));
+            root(&fleet.site).run(&format!("lucia-connector add {topic}"));
+            sh(
+                server,
+                "rm /run/systemd/container; test -e /dev/kmsg || mknod /dev/kmsg c 1 11; systemctl restart systemd-journald
+                journalctl --sync; journalctl --rotate --vacuum-size=1; echo 1 >/etc/lucia-test-sample",
+            );
+            shorten_heartbeats(server);
+            sh(server, "systemd-run -u hog -p MemoryMax=20M -p MemorySwapMax=0 --collect tail /dev/zero");
+            wait_for_message(&peers, &topic, false, "tail in hog.service");
+            assert!(sh(&fleet.site, "luciactl logs web-1 --grep oom").contains("hog.service"));
+            sh(server, "echo 1 >/etc/lucia-test-oom-kill");
+            wait_for_message(&peers, &topic, true, "tail in hog.service");
+
+            owner(fleet).run("luciactl alerts set web-1 cpu=80/10s");
+            sh(
+                server,
+                "systemd-run -u busy sh -c 'for cpu in $(seq $(nproc --all)); do sha1sum /dev/zero & done; wait'",
+            );
+            wait_for_message(&peers, &topic, false, "% busy");
+            sh(server, "systemctl stop busy");
+            // Other tests may keep the host busy.
+            owner(fleet).run("luciactl alerts set web-1 cpu=off");
+            wait_for_message(&peers, &topic, true, "% busy");
+        });
+    }
 }
