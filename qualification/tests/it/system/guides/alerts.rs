@@ -316,7 +316,7 @@ mod soak_only {
             let topic = format!("{}/servers", ntfy.url);
             sh(&fleet.site, SHORTEN_DELAYS);
             block("alerts.md#set-up-the-connector").run(root(&fleet.site));
-            root(&fleet.site).run(&format!("lucia-connector add {topic}"));
+            root(&fleet.site).run(&format!("lucia-connector add ntfy {topic}"));
             sh(
                 server,
                 "rm /run/systemd/container; test -e /dev/kmsg || mknod /dev/kmsg c 1 11; systemctl restart systemd-journald
