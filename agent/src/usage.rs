@@ -2,9 +2,11 @@
 //!
 //! Every reading is either within a heartbeat's bounds or absent, so that a broken sensor never blocks heartbeats.
 
+pub(crate) mod cgroups;
 mod detail;
 mod gpu;
 mod os;
+pub(crate) mod ranking;
 
 use std::time::Duration;
 

@@ -4,6 +4,8 @@
 pub mod health;
 pub mod project;
 
+use std::collections::BTreeMap;
+
 use hyper::body::{Bytes, Incoming};
 use hyper::{Request, StatusCode};
 use lucia_daemon::failure::{Failure, OrFailed as _};
@@ -57,6 +59,21 @@ pub struct ComposeLabels {
     pub project: Option<String>,
 }
 
+/// The parts of `GET /containers/json` that name a container.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct NamedContainer {
+    id: String,
+    names: Vec<String>,
+}
+
+impl NamedContainer {
+    /// Its other names are those of links, which have a second slash.
+    fn name(&self) -> Option<ContainerName> {
+        self.names.iter().find_map(|name| name.strip_prefix('/')?.parse().ok())
+    }
+}
+
 impl<'a> DockerClient<'a> {
     /// Returns the machine's engine. One that root has stopped counts as absent, because connecting would make systemd
     /// start it.
@@ -80,15 +97,17 @@ impl<'a> DockerClient<'a> {
 
     /// Returns the sorted names of all containers.
     pub async fn container_names(self) -> Result<Vec<ContainerName>, Failure> {
-        #[derive(Deserialize)]
-        #[serde(rename_all = "PascalCase")]
-        struct ListedContainer {
-            names: Vec<String>,
-        }
-        let listed: Vec<ListedContainer> = self.get_json("/containers/json?all=1").await?.unwrap_or_default();
-        let names = listed.iter().flat_map(|one| &one.names);
-        let mut names: Vec<_> = names.filter_map(|name| name.strip_prefix('/')?.parse().ok()).collect();
+        let listed: Vec<NamedContainer> = self.get_json("/containers/json?all=1").await?.unwrap_or_default();
+        let mut names: Vec<_> = listed.iter().filter_map(NamedContainer::name).collect();
         names.sort();
+        Ok(names)
+    }
+
+    /// Returns the name of each running container.
+    pub async fn names_by_id(self) -> Result<BTreeMap<String, String>, Failure> {
+        let listed: Vec<NamedContainer> = self.get_json("/containers/json").await?.unwrap_or_default();
+        let mut names = BTreeMap::new();
+        names.extend(listed.into_iter().filter_map(|one| one.name().map(|name| (one.id, name.to_string()))));
         Ok(names)
     }
 

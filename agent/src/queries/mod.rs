@@ -6,6 +6,7 @@ pub mod images;
 mod log_reads;
 pub(crate) mod logs;
 mod services;
+mod top;
 pub mod updates;
 
 use std::cell::RefCell;
@@ -58,6 +59,7 @@ impl<R: Runner> QuerySources<'_, R> {
             }),
             QueryBody::Services(query) => json::to_string(&services::list_units(&query).await?),
             QueryBody::Containers(_) => json::to_string(&containers::list_containers(self.root).await?),
+            QueryBody::Top(_) => json::to_string(&top::sample_top(self.root).await),
             QueryBody::Logs(query) => {
                 self.log_reads.borrow_mut().record(&query.source, Instant::now())?;
                 json::to_string(&logs::read_page(&query, self.root, self.runner).await?)

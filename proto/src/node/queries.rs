@@ -8,6 +8,8 @@ use super::logs::Logs;
 use super::output::JobOutput;
 use super::services::{Containers, Services};
 use super::updates::CheckUpdates;
+use super::usage::Consumer;
+use crate::base::bounded::Counted;
 use crate::base::bytes::Base64;
 use crate::base::ids::RequestId;
 use crate::base::json::{self, JsonError};
@@ -66,6 +68,8 @@ queries! {
     Containers = "containers";
     /// Lines of a unit's journal or of a container's log.
     Logs = "logs";
+    /// What units, containers and processes use during one second.
+    Top = "top";
 }
 
 /// An ask in wire form. The node checks each one separately, so an unknown ask does not affect the others.
@@ -155,4 +159,28 @@ pub enum ExecState {
     Running,
     /// Its result is on its way.
     Ended,
+}
+
+/// Units or containers in one answer to `top`.
+pub const TOP_LISTED_MAX: usize = 60;
+/// Processes in one answer to `top`.
+pub const TOP_PROCESSES_MAX: usize = 30;
+
+/// Body of `top`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct Top {}
+
+/// Answer to `top`. Each list has the highest users of CPU, of memory and of I/O, sorted by CPU and then by memory.
+#[serde_with::skip_serializing_none]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct TopLists {
+    /// Units of systemd, without slices and containers. Absent if the cgroups cannot be read.
+    pub units: Option<Counted<Consumer, TOP_LISTED_MAX>>,
+    /// Running containers, by their short ids if Docker does not answer in time. Absent without Docker or cgroups.
+    pub containers: Option<Counted<Consumer, TOP_LISTED_MAX>>,
+    /// Processes, without their I/O. Absent if they are hidden from the agent.
+    pub processes: Option<Counted<Consumer, TOP_PROCESSES_MAX>>,
 }

@@ -71,3 +71,37 @@ pub struct InterfaceUsage {
     /// Bytes sent each second.
     pub sent_per_second: u64,
 }
+
+/// What one unit, container or process uses. A figure that is absent is unknown.
+#[serde_with::skip_serializing_none]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct Consumer {
+    /// Its name. That of a process is the kernel's short one, and never its command line.
+    pub name: Text<1, 128>,
+    /// The id of a process.
+    pub pid: Option<u32>,
+    /// CPU use in thousandths of one core: 1000 is what `systemd-cgtop` and `docker stats` show as 100 %.
+    pub cpu_millicores: Option<u32>,
+    /// A unit's memory with its page cache, a container's without the inactive cache, or a process's resident memory.
+    pub memory_bytes: Option<u64>,
+    /// Bytes read from disks each second.
+    pub read_per_second: Option<u64>,
+    /// Bytes written to disks each second.
+    pub written_per_second: Option<u64>,
+}
+
+impl Consumer {
+    /// Returns its CPU use, where 100 is one core.
+    #[must_use]
+    pub fn cpu_percent(&self) -> Option<f64> {
+        self.cpu_millicores.map(|millicores| f64::from(millicores) / 10.0)
+    }
+
+    /// Returns the bytes read and written each second.
+    #[must_use]
+    pub fn io_per_second(&self) -> Option<u64> {
+        Some(self.read_per_second?.saturating_add(self.written_per_second?))
+    }
+}

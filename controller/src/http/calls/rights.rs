@@ -80,6 +80,6 @@ fn may_query(parts: &Parts, rights: &Rights, query: &QueryForm, node: &NodeId) -
             None => rights.may_sign(OrderKind::InstallUpdates, RuleSubject::Every, Some(node)),
         },
         // The handler says what is wrong with a malformed one.
-        Ok(QueryBody::Services(_) | QueryBody::Containers(_)) | Err(_) => rights.has_rule_for(node),
+        Ok(QueryBody::Services(_) | QueryBody::Containers(_) | QueryBody::Top(_)) | Err(_) => rights.has_rule_for(node),
     }
 }

@@ -411,7 +411,11 @@ fn jobs() -> Vec<Sample> {
     let unit = json!({"name": "a.service", "active": "active", "sub": "running", "since": AT, "restarts": 1, "memoryBytes": 1});
     let container =
         json!({"name": "a", "image": "a", "state": "running", "health": "healthy", "restarts": 1, "project": "a"});
+    let consumer = list_of_one(
+        json!({"name": "a", "pid": 1, "cpuMillicores": 1, "memoryBytes": 1, "readPerSecond": 1, "writtenPerSecond": 1}),
+    );
     let answers = json!({
+        "top": {"units": consumer, "containers": consumer, "processes": consumer},
         "execStatus": {"state": "running", "output": output, "chunk": "YQ=="},
         "checkUpdates": {"started": true, "checkedAt": AT, "packages": [{"name": "a", "current": "1", "candidate": "2", "security": true}]},
         "services": {"units": list_of_one(unit)}, "containers": {"containers": list_of_one(container)},

@@ -42,7 +42,7 @@ impl Jobs {
             Ok(QueryBody::Logs(logs)) => (Text::from_str_lossy(&logs.source.to_string()), logs.source.to_string()),
             Ok(QueryBody::ExecStatus(status)) => (None, status.order.to_string()),
             Ok(QueryBody::CheckUpdates(check)) => (None, check.stack.map(|name| name.to_string()).unwrap_or_default()),
-            Ok(QueryBody::Services(_) | QueryBody::Containers(_)) => (None, String::new()),
+            Ok(QueryBody::Services(_) | QueryBody::Containers(_) | QueryBody::Top(_)) => (None, String::new()),
             Err(_) => (None, form.body.clone()),
         };
         let (key, now) =
@@ -139,6 +139,7 @@ pub(crate) fn answer_to_view(kind: QueryKind, answer: QueryAnswer) -> Result<Que
         QueryKind::CheckUpdates => view.check_updates = Some(parse_answer(kind, &body)?),
         QueryKind::Services => view.services = Some(parse_answer(kind, &body)?),
         QueryKind::Containers => view.containers = Some(parse_answer(kind, &body)?),
+        QueryKind::Top => view.top = Some(parse_answer(kind, &body)?),
         QueryKind::Logs => {
             let page: LogPage = parse_answer(kind, &body)?;
             view.logs = Some(LogView {

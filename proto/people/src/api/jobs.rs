@@ -7,7 +7,7 @@ use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::logs::{LogLine, LogPosition};
-use lucia_proto::node::queries::{ExecProgress, QueryKind};
+use lucia_proto::node::queries::{ExecProgress, QueryKind, TopLists};
 use lucia_proto::node::results::{JobEnd, JobResult, JobSummary};
 use lucia_proto::node::services::{ContainerList, UnitList};
 use lucia_proto::node::updates::UpdateCheck;
@@ -200,6 +200,8 @@ pub struct QueryView {
     pub containers: Option<ContainerList>,
     /// Answer to `logs`.
     pub logs: Option<LogView>,
+    /// Answer to `top`.
+    pub top: Option<TopLists>,
 }
 
 /// Lines of a log.

@@ -35,7 +35,7 @@ impl ReadScope {
     #[must_use]
     pub const fn for_query(kind: QueryKind) -> Option<Self> {
         match kind {
-            QueryKind::Services | QueryKind::Containers => Some(Self::Fleet),
+            QueryKind::Services | QueryKind::Containers | QueryKind::Top => Some(Self::Fleet),
             QueryKind::Logs | QueryKind::ExecStatus => Some(Self::WithLogs),
             QueryKind::CheckUpdates => None,
         }

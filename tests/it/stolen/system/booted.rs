@@ -135,6 +135,7 @@ impl<'a> BootedMachine<'a> {
             ("services", json!({"unit": "*"}), Some(QueryRefusal::Malformed)),
             ("containers", json!({}), None),
             ("containers", json!({"path": "/containers/a/kill"}), Some(QueryRefusal::Malformed)),
+            ("top", json!({"pid": 1}), Some(QueryRefusal::Malformed)),
             ("logs", json!({"source": "ssh.service", "lines": 9}), None),
             ("logs", json!({"source": "ssh.service", "lines": 5001}), Some(QueryRefusal::Malformed)),
             ("restart", json!({"anyway": true}), Some(QueryRefusal::Unknown)),
@@ -182,7 +183,7 @@ fn run_suite(suite: Suite) {
         let body = match kind {
             QueryKind::ExecStatus => json!({"order": done.id()}),
             QueryKind::Logs => json!({"source": "open.service", "lines": 9}),
-            QueryKind::CheckUpdates | QueryKind::Services | QueryKind::Containers => json!({}),
+            QueryKind::CheckUpdates | QueryKind::Services | QueryKind::Containers | QueryKind::Top => json!({}),
         };
         booted.sh(&format!("lucia-node-agent policy forbid {}", kind.as_str()));
         let answer = booted.query(kind.as_str(), &body);
