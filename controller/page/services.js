@@ -19,15 +19,15 @@ const linkTo = (path, params) => `${path}#${new URLSearchParams(params)}`;
 const canRestart = ({ name }) => name.endsWith('.service');
 const restartLink = (service, text) => element('a', { className: 'button plain small long', href: linkTo('/restart', { nodes: section().dataset.id, service }) }, text);
 
-// Each line is its log's source, then its cells.
-function table(heads, lines) {
+// Each line is its log's source, if it has one, then its cells.
+export function table(heads, lines) {
   const row = ([source, name, ...cells]) => keyed(element('tr', {},
-    element('th', { scope: 'row', className: 'long' }, element('a', { href: linkTo('/logs', { node: section().dataset.id, source }), title: 'Show its log' }, name)),
+    element('th', { scope: 'row', className: 'long' }, source ? element('a', { href: linkTo('/logs', { node: section().dataset.id, source }), title: 'Show its log' }, name) : name),
     ...cells.map((value, at) => {
       const cell = element('td', { className: 'long' }, value ?? '–');
       cell.dataset.name = heads[at + 1];
       return cell;
-    })), source);
+    })), source ?? cells.at(-1));
   return element('table', { className: 'rows' }, element('thead', {}, element('tr', {}, ...heads.map((head) => element('th', { scope: 'col' }, head)))), element('tbody', {}, ...lines.map(row)));
 }
 
@@ -46,37 +46,43 @@ function containers({ containers: listed }) {
   return [table(['Container', 'State', 'Restarts', 'Project', 'Image'], listed.first.map(line)), rest(listed)];
 }
 
-const draw = (...parts) => redraw(by('running'), element('div', {}, ...parts));
-const note = (text) => element('p', { className: 'empty' }, text);
+export const note = (text) => element('p', { className: 'empty' }, text);
 
-// What the document said about the server when the list was read, and when that was.
-const stateNow = () => JSON.stringify([section().dataset, all('.why li').length]);
-let last = {};
+// Fills the element `id` with what `ask` makes of the server's answers. `isNeeded` has it asked once even while hidden.
+export function askedPanel(id, ask, isNeeded = () => false) {
+  const around = () => by(id).closest('section');
+  const draw = (...parts) => redraw(by(id), element('div', {}, ...parts));
+  // What the document said about the server when the list was read, and when that was.
+  const stateNow = () => JSON.stringify([around().dataset, all('.why li').length]);
+  let last = {};
 
-async function read(headers) {
-  const own = last = { state: stateNow(), at: performance.now() };
-  const path = `/api/host/nodes/${section().dataset.id}/asks`;
-  const list = (kind, show) => call('POST', path, { kind, body: '{}' }, headers).then((view) => (own === last ? show(view[kind]) : []), (error) => [note(error.message)]);
-  const parts = [...await list('services', units), ...'engine' in section().dataset ? await list('containers', containers) : []];
-  if (own === last) draw(...parts);
-}
-
-// The server is asked only for what is in view, since each question takes one of the browser's few connections.
-function follow() {
-  const canAnswer = 'auto' in section().dataset;
-  if (last.state !== stateNow()) {
-    last = { state: stateNow(), at: -Infinity };
-    draw(note(canAnswer ? 'Asking the server…' : 'The list comes from the server itself, which may be unable to answer now.'));
+  async function read(headers) {
+    const own = last = { state: stateNow(), at: performance.now() };
+    const path = `/api/host/nodes/${around().dataset.id}/asks`;
+    const parts = await ask((kind, show) => call('POST', path, { kind, body: '{}' }, headers).then((view) => (own === last ? show(view[kind]) : []), (error) => [note(error.message)]));
+    if (own === last) draw(...parts);
   }
-  const isInView = !section().closest('[hidden]') || (all('.restarts').length > 0 && last.at === -Infinity);
-  if (canAnswer && isInView && !document.hidden && performance.now() - last.at > AGE_MAX) read(QUIET);
-}
 
-export const ACTS = {
-  start: () => {
+  // The server is asked only for what is in view, since each question takes one of the browser's few connections.
+  function follow() {
+    const canAnswer = 'auto' in around().dataset;
+    if (last.state !== stateNow()) {
+      last = { state: stateNow(), at: -Infinity };
+      draw(note(canAnswer ? 'Asking the server…' : 'The list comes from the server itself, which may be unable to answer now.'));
+    }
+    const isInView = !around().closest('[hidden]') || (isNeeded() && last.at === -Infinity);
+    if (canAnswer && isInView && !document.hidden && performance.now() - last.at > AGE_MAX) read(QUIET);
+  }
+
+  function start() {
     document.addEventListener('lucia-refreshed', follow);
     addEventListener('hashchange', follow);
     follow();
-  },
-  services: () => read(),
-};
+  }
+  return { read, start };
+}
+
+const ask = async (list) => [...await list('services', units), ...'engine' in section().dataset ? await list('containers', containers) : []];
+const panel = askedPanel('running', ask, () => all('.restarts').length > 0);
+
+export const ACTS = { start: panel.start, services: () => panel.read() };

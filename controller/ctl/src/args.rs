@@ -64,7 +64,7 @@ const HEADINGS: [(&str, &[&str]); 4] = [
     (
         "Daily work",
         &[
-            "nodes", "page", "why", "alerts", "logs", "services", "exec", "cp", "reboot", "restart", "updates",
+            "nodes", "page", "why", "alerts", "logs", "services", "top", "exec", "cp", "reboot", "restart", "updates",
             "packages", "agents", "stack",
         ],
     ),
@@ -212,7 +212,7 @@ mod tests {
         let visible = command.get_subcommands().filter(|verb| !verb.is_hide_set());
         let names: Vec<_> = visible.map(|verb| verb.get_name().to_owned()).collect();
         assert_eq!(names, HEADINGS.map(|(_, names)| names).concat());
-        assert!(names.len() <= 25);
+        assert!(names.len() <= 27);
         let help = command.render_help().to_string();
         assert!(names.iter().all(|name| help.contains(&format!("\n  {name} "))), "{help}");
     }

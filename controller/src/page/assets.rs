@@ -66,6 +66,7 @@ assets! {
     Tabs "tabs.js";
     Text "text.js";
     Time "time.js";
+    Top "top.js";
     Stacks "stacks.js";
     Updates "updates.js";
     UpdatesStyle "updates.css";

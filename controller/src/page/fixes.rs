@@ -40,7 +40,7 @@ pub(super) fn fix_button(finding: &Finding, node: &NodeId) -> Option<FixButton> 
                 form_urlencoded::byte_serialize(fault.service_to_restart()?.as_str().as_bytes()).collect();
             link("Restart…", &format!("/restart#nodes={node}&service={service}"))
         }
-        Finding::HighUsage(..) => link("Show services", "#tab=services"),
+        Finding::HighUsage(..) => link("Show what is using it", "#tab=top"),
         Finding::AgentRolledBack(..) => {
             link("Read its log", &format!("/logs#node={node}&source=lucia-node-agent.service"))
         }

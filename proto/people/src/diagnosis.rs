@@ -231,16 +231,19 @@ impl fmt::Display for Finding {
             }
             Self::UpdateStalled(what) => write!(f, "its update is stuck: {what}"),
             Self::HighUsage(name, threshold, value) => {
-                let (state, hint) = match threshold.measure {
-                    Measure::Cpu => (format!("CPU is {value} % busy"), "which processes are using it"),
-                    Measure::Load => (format!("load is {value}"), "which processes wait for the CPU or a disk"),
-                    Measure::Temperature => (format!("CPU is at {value} °C"), "its fans and its load"),
+                let (state, hint, sort) = match threshold.measure {
+                    Measure::Cpu => (format!("CPU is {value} % busy"), "See what is using it", ""),
+                    Measure::Load => (format!("load is {value}"), "See what is using the CPU or a disk", ""),
+                    Measure::Temperature => (format!("CPU is at {value} °C"), "Check its fans, and its load", ""),
                     measure @ (Measure::Memory | Measure::Swap | Measure::Disk) => {
-                        (format!("{measure} is {value} % full"), "which processes are using it")
+                        (format!("{measure} is {value} % full"), "See what is using it", " --sort memory")
                     }
                 };
-                let threshold = threshold.describe();
-                write!(f, "its {state}. Check {hint}. The threshold is {threshold}; see luciactl alerts rules {name}")
+                write!(
+                    f,
+                    "its {state}. {hint} with `luciactl top {name}{sort}`. The threshold is {}; see luciactl alerts rules {name}",
+                    threshold.describe()
+                )
             }
             Self::NoOrders(_, why) => f.write_str(why),
             Self::OtherName(name, other) => write!(

@@ -47,6 +47,7 @@ mod stacks;
 mod status;
 mod thresholds;
 mod tokens;
+mod top;
 mod updates;
 mod why;
 
@@ -81,6 +82,7 @@ verbs! {
     Alerts(alerts::AlertsArgs) = session alerts::run_alerts;
     Logs(logs::LogsArgs) = at logs::show_logs;
     Services(services::ServicesArgs) = at services::list_services;
+    Top(top::TopArgs) = session top::show_top;
     Exec(jobs::ExecArgs) = at jobs::exec_script;
     Cp(copy::CopyArgs) = at copy::copy_files;
     Reboot(jobs::RebootArgs) = session jobs::reboot_nodes;

@@ -31,6 +31,7 @@ use serde::Serialize;
 use super::announcements::format_announcement;
 use super::nodes::{certificate_cell, format_last_seen, push_clone_fields, state_cell};
 use super::onboarding::format_pending_machine;
+use super::top::fetch_busiest;
 use crate::client::Client;
 use crate::join_tokens::JoinTokenList;
 use crate::output::terminal::format_time;
@@ -89,6 +90,7 @@ pub(super) async fn diagnose_node(session: &Session, args: Why) -> Result<(), Fa
         joined: TokenAdmission::fetch(client, &view.node).await,
         site: fetch_site_problems(client).await,
         failed_runs: fetch_failed_runs(client, &view, &drafts).await,
+        busiest: fetch_busiest(client, &view).await,
         ..DiagnosisReport::new(&view, &drafts)
     };
     out.print(&why, || why.describe(&view, out.screen))
@@ -231,6 +233,9 @@ struct DiagnosisReport {
     /// Usage that will be a finding if it lasts, or that has a threshold and is unknown.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     undecided_usage: Vec<String>,
+    /// What uses most of the CPU or the memory, if that is at its threshold.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    busiest: Vec<String>,
 }
 
 impl DiagnosisReport {
@@ -249,6 +254,7 @@ impl DiagnosisReport {
             notices: notices(node, Some(&updates), &failed).iter().map(|notice| notice.text.to_string()).collect(),
             site: Vec::new(),
             failed_runs: Vec::new(),
+            busiest: Vec::new(),
             joined: None,
             records: view.records.clone(),
             mutes: node.mutes.to_vec(),
@@ -327,6 +333,9 @@ impl DiagnosisReport {
         }
         for usage in &self.undecided_usage {
             push_field(&mut out, "usage", usage);
+        }
+        for busiest in &self.busiest {
+            push_field(&mut out, "busiest", busiest);
         }
         for notice in &self.notices {
             push_field(&mut out, "notice", notice);

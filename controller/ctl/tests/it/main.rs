@@ -33,5 +33,6 @@ mod signing;
 mod stacks;
 mod thresholds;
 mod tokens;
+mod top;
 mod updates_and_logs;
 mod workstation;

@@ -295,8 +295,8 @@ fn buttons_beside_findings_fix_them() {
     browser.wait_for_element(".why [data-act=check-one]");
     crate::page_jobs::take_screenshots(browser, "fixes");
     list.assert_clean();
-    browser.click(".why a[href='#tab=services']");
-    browser.wait_for_element("[data-tab=services]:not([hidden])");
+    browser.click(".why a[href='#tab=top']");
+    browser.wait_for_element("[data-tab=top]:not([hidden])");
     browser.click(".why [data-act=ignore-disk]");
     crate::page_jobs::open_drafted_order(browser);
     browser.wait_for_text("=ignore");

@@ -271,6 +271,17 @@ fn container_log_is_followed_escaped_ordered_and_bounded() {
     let (browser, node) = (&updates_site.browser, &Machine::managed(&updates_site.site, 1));
     updates_site.beat(node, 1, &[]);
     browser.go(&format!("/servers/{}?days=30", node.id()));
+    browser.open_tab("top");
+    let busy = json!({"count": 2, "first": [
+        {"name": "<img src=x>", "pid": 7, "cpuMillicores": 995}, {"name": "large", "pid": 8, "memoryBytes": 3 << 29},
+    ]});
+    updates_site.answer_query(node, "top", json!({"processes": busy}));
+    browser.wait_for_text("99.5 %");
+    browser.click("#top-sort [value=memory]");
+    updates_site.answer_query(node, "top", json!({"units": busy, "processes": busy}));
+    let first_row = "document.querySelector('#busiest tbody tr').innerText.includes('1.5 GiB')";
+    browser.until("the largest is first", |browser| browser.is_true(first_row));
+    assert!(browser.is_true("!document.querySelector('#busiest img')"));
     browser.open_tab("services");
     let units = json!([{"name": "backup.service", "active": "failed", "sub": "failed"}, {"name": "ssh.service", "active": "active", "sub": "running"}]);
     updates_site.answer_query(node, "services", json!({"units": {"count": 2, "first": units}}));

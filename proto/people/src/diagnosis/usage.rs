@@ -93,6 +93,16 @@ pub(crate) fn undecided_measures(
     Measure::ALL.into_iter().filter(|measure| node.threshold(*measure).level.is_some()).filter(is_undecided).collect()
 }
 
+/// Returns the measures that are at their threshold's level now, for however short a time.
+#[must_use]
+pub fn measures_at_level(view: &NodeView) -> Vec<Measure> {
+    let (node, levels) = (&view.node, watched_levels(&view.node, view.samples.last(), view.usage.as_ref()));
+    let is_at_level = |measure: &Measure| {
+        current_value(node, &levels, *measure).is_some_and(|value| node.threshold(*measure).is_reached_by(value))
+    };
+    Measure::ALL.into_iter().filter(is_at_level).collect()
+}
+
 /// Describes what will be a finding if it lasts, and the thresholds that an owner has set in vain.
 #[must_use]
 pub fn describe_undecided_usage(view: &NodeView) -> Vec<String> {

@@ -335,6 +335,7 @@ mod soak_only {
                 "systemd-run -u busy sh -c 'for cpu in $(seq $(nproc --all)); do sha1sum /dev/zero & done; wait'",
             );
             wait_for_message(&peers, &topic, false, "% busy");
+            eventually(&fleet.site, "luciactl why web-1 | grep 'busiest.*busy.service'");
             sh(server, "systemctl stop busy");
             // Other tests may keep the host busy.
             owner(fleet).run("luciactl alerts set web-1 cpu=off");

@@ -190,6 +190,7 @@ fn read_logs(_: &Lab, fleet: &mut Quickstart) {
     alice.run("luciactl logs web-1 nginx; ! luciactl logs web-1 ssh");
     block("logs.md#limit-what-can-be-read/2").run(root(server));
     alice.run("luciactl logs web-1 ssh");
+    assert!(block("logs.md#see-what-is-using-a-server").run(alice).contains("lucia-node-agent.service"));
     block("logs.md#see-usage-over-time").run(alice);
     block("logs.md#exclude-a-disk-that-is-full-by-design").run(alice);
 }
