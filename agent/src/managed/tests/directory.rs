@@ -25,6 +25,8 @@ pub(super) fn succeed(request: &RunnerCall) -> ScriptedResult {
     match request {
         RunnerCall::Run(
             Program::ReadJournal(..)
+            | Program::ReadOomKills(_)
+            | Program::ReadSmart { .. }
             | Program::ShowComposeVersion
             | Program::StartContainer(_)
             | Program::QueryNvidia(_)
