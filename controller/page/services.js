@@ -49,7 +49,7 @@ function containers({ containers: listed }) {
 export const note = (text) => element('p', { className: 'empty' }, text);
 
 // Fills the element `id` with what `ask` makes of the server's answers. `isNeeded` has it asked once even while hidden.
-export function askedPanel(id, ask, isNeeded = () => false) {
+export function queryPanel(id, ask, isNeeded = () => false) {
   const around = () => by(id).closest('section');
   const draw = (...parts) => redraw(by(id), element('div', {}, ...parts));
   // What the document said about the server when the list was read, and when that was.
@@ -83,6 +83,6 @@ export function askedPanel(id, ask, isNeeded = () => false) {
 }
 
 const ask = async (list) => [...await list('services', units), ...'engine' in section().dataset ? await list('containers', containers) : []];
-const panel = askedPanel('running', ask, () => all('.restarts').length > 0);
+const panel = queryPanel('running', ask, () => all('.restarts').length > 0);
 
 export const ACTS = { start: panel.start, services: () => panel.read() };

@@ -1,6 +1,6 @@
 // What uses a server's CPU, memory and disks. The server measures that when it is asked.
 import { by } from './notice.js';
-import { askedPanel, note, table } from './services.js';
+import { queryPanel, note, table } from './services.js';
 
 // Of each list. The server's answer has at least so many of the highest by each figure.
 const ROWS = 10;
@@ -24,7 +24,7 @@ function lists({ units, containers, processes }) {
   ];
 }
 
-const panel = askedPanel('busiest', (list) => list('top', lists));
+const panel = queryPanel('busiest', (list) => list('top', lists));
 
 export const ACTS = {
   start: () => {

@@ -11,9 +11,9 @@ pub fn degraded_arrays(root: &Root) -> AreaHealth {
     if root.is_container() {
         return AreaHealth::complete([]);
     }
-    let (devices, pools) = (root.join("sys/block"), root.join("proc/spl/kstat/zfs"));
-    let arrays = read::sorted_entry_names(&devices, |name| name.starts_with("md")).into_iter().filter_map(|name| {
-        let file = |file| devices.join(&name).join("md").join(file);
+    let (block, pools) = (root.join("sys/block"), root.join("proc/spl/kstat/zfs"));
+    let arrays = read::sorted_entry_names(&block, |name| name.starts_with("md")).into_iter().filter_map(|name| {
+        let file = |file| block.join(&name).join("md").join(file);
         // Levels without redundancy have no count of missing disks.
         if read::attribute(&file("array_state"))? == "broken" {
             return Some((name, "is broken".to_owned()));

@@ -20,12 +20,12 @@ pub struct SmartWatch(BTreeMap<DiskName, Option<String>>);
 impl SmartWatch {
     /// Asks each disk that is awake. A container's disks are its host's.
     pub async fn read_disks(&mut self, root: &Root, runner: &impl Runner) -> AreaHealth {
-        let device = |disk: &DiskName| root.join("sys/block").join(disk.as_str()).join("device");
+        let in_sysfs = |disk: &DiskName| root.join("sys/block").join(disk.as_str()).join("device");
         let names = read::sorted_entry_names(&root.join("sys/block"), |_| !root.is_container());
         let disks = Vec::from_iter(names.iter().filter_map(|name| name.parse::<DiskName>().ok()));
         self.0.retain(|disk, _| disks.contains(disk));
-        for disk in disks.iter().filter(|disk| root.join(SMARTCTL).exists() && !read::is_suspended(&device(disk))) {
-            let is_ata = read::attribute(&device(disk).join("vendor")).is_some_and(|vendor| vendor == "ATA");
+        for disk in disks.iter().filter(|disk| root.join(SMARTCTL).exists() && !read::is_suspended(&in_sysfs(disk))) {
+            let is_ata = read::attribute(&in_sysfs(disk).join("vendor")).is_some_and(|vendor| vendor == "ATA");
             let output = runner.read_output_head(&Program::ReadSmart { disk: disk.clone(), is_ata }).await;
             let report = output.ok().and_then(|output| serde_json::from_slice(&output).ok());
             if let Some(report) = report.filter(|report| is_answer(report, self.0.contains_key(disk))) {

@@ -123,8 +123,8 @@ pub(super) async fn fetch_busiest(client: &Client, view: &NodeView) -> Vec<Strin
     if keys.is_empty() {
         return Vec::new();
     }
-    let asked = tokio::time::timeout(WHY_WAIT, fetch_sorted(client, &view.node.node_id, SortKey::Cpu)).await;
-    let Ok(Ok(top)) = asked else { return Vec::new() };
+    let answer = tokio::time::timeout(WHY_WAIT, fetch_sorted(client, &view.node.node_id, SortKey::Cpu)).await;
+    let Ok(Ok(top)) = answer else { return Vec::new() };
     keys.into_iter().filter_map(|(key, _)| describe_busiest(&top, key)).collect()
 }
 
