@@ -305,9 +305,11 @@ fn guides_lead_to_alerts_records_and_reservations() {
 }
 
 mod soak_only {
+    use std::process::Command;
+
     use super::*;
 
-    /// The node gets its host's kernel log, which a container lacks, and the host's processors count as its own.
+    /// A container cannot read the kernel's log, so a pipe stands in for it, with the line that the kernel wrote.
     #[test]
     fn real_kill_and_busy_cpu_alert_and_resolve() {
         after_setup("kill-alerts", Suite::Trixie, 1, |_, fleet| {
@@ -319,17 +321,27 @@ mod soak_only {
             root(&fleet.site).run(&format!("lucia-connector add ntfy {topic}"));
             sh(
                 server,
-                "rm /run/systemd/container; test -e /dev/kmsg || mknod /dev/kmsg c 1 11; systemctl restart systemd-journald
-                journalctl --sync; journalctl --rotate --vacuum-size=1; echo 1 >/etc/lucia-test-sample",
+                "rm /run/systemd/container; mkfifo /dev/kmsg
+                systemd-run -p Type=exec -p StandardInput=file:/dev/kmsg -p StandardOutput=file:/dev/kmsg sleep infinity
+                systemctl restart systemd-journald",
             );
+            sh(server, "echo 1 >/etc/lucia-test-sample");
             shorten_heartbeats(server);
-            sh(server, "systemd-run -u hog -p MemoryMax=20M -p MemorySwapMax=0 --collect tail /dev/zero");
+            let hog = "! systemd-run -u hog -p MemoryMax=20M -p MemorySwapMax=0 --wait --collect tail /dev/zero";
+            sh(server, hog);
+            let log = String::from_utf8(ok(Command::new("dmesg").arg("--notime").output()).stdout).unwrap();
+            let line =
+                log.lines().rfind(|line| line.starts_with("oom-kill:") && line.contains("/hog.service")).unwrap();
+            sh(server, &format!("echo '6,1,1,-;{line}' >/dev/kmsg"));
+            eventually(server, "journalctl --dmesg | grep hog.service");
+            // The agent reads the journal only after a kill.
+            sh(server, hog);
             wait_for_message(&peers, &topic, false, "tail in hog.service");
             assert!(sh(&fleet.site, "luciactl logs web-1 --grep oom").contains("hog.service"));
             sh(server, "echo 1 >/etc/lucia-test-oom-kill");
             wait_for_message(&peers, &topic, true, "tail in hog.service");
 
-            owner(fleet).run("luciactl alerts set web-1 cpu=80/10s");
+            owner(fleet).run("luciactl alerts set web-1 cpu=80/5s");
             sh(
                 server,
                 "systemd-run -u busy sh -c 'for cpu in $(seq $(nproc --all)); do sha1sum /dev/zero & done; wait'",
