@@ -291,6 +291,7 @@ if needs stacks; then docker_engine trixie docker.io,docker-cli,docker-compose,d
 if needs alerts; then
   python_tools peers
   tool_root target/ntfy trixie ntfy --variant=extract
+  tool_root target/plugins bookworm monitoring-plugins-basic --variant=extract
 fi
 if needs tests; then
   docker_engine bookworm docker.io

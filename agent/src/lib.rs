@@ -1,7 +1,7 @@
 //! The Lucia Nodes agent. It runs on every node, generates the node's key and authenticates with it.
 //!
 //! Reading order, where each module uses only those to its left: host < apt, systemd, docker < runtime, health, release <
-//! directory, keys, stacks, copies < client <
+//! directory, keys, stacks, copies, checks < client <
 //! identity < owners < queries < inventory < usage, startup, install < managed < join < cli
 //!
 //! | module | holds |
@@ -17,6 +17,7 @@
 //! | [`keys`] | installing and revoking the SSH keys that owners ordered |
 //! | [`stacks`] | deploying a Compose project, and rolling it back |
 //! | [`copies`] | reading and replacing files by paths that other users may have prepared |
+//! | [`checks`] | probing a website, a port, a certificate or a script |
 //! | [`client`] | where the controller is, the one connection to it, what a refusal means, how long to wait |
 //! | [`identity`] | key, CSR, answer and certificate; when to enroll and renew |
 //! | [`owners`] | who may give this node orders: the roster and the policy |
@@ -33,10 +34,11 @@
 //! | [`cli`] | verbs, help, exit codes |
 //!
 //! Two rules hold everywhere. Only an owner's order or root makes the agent delete its key or certificate. The daemon never
-//! starts a program; only `job` and `check-updates` do, under PID 1, and `install -- COMMAND`, exactly as root typed
+//! starts a program; only `job`, `run-check` and `check-updates` do, under PID 1, and `install -- COMMAND`, exactly as root typed
 //! it.
 
 pub mod apt;
+pub mod checks;
 pub mod cli;
 pub mod client;
 pub mod copies;

@@ -28,10 +28,12 @@ const PASSWORD_HASH: &str = "$2b$04$iadWmL1TAsD./IlsWOHiEOxn6xaHlYLiGXObK5n/Wgw8
 const ADGUARD: &str = "target/tools/AdGuardHome";
 const NTFY_ROOT: &str = "target/ntfy";
 const PYTHON: &str = "target/peers/bin/python";
+/// The programs of Debian 12's `monitoring-plugins-basic`, below the workspace.
+pub const PLUGINS: &str = "target/plugins/usr/lib/nagios/plugins";
 
 /// Returns what `make setup` has not provided.
 pub fn check_prerequisites() -> Result<(), MissingPrerequisite> {
-    let needed = [ADGUARD, "target/ntfy/usr/bin/ntfy", PYTHON, "/usr/bin/dig"];
+    let needed = [ADGUARD, "target/ntfy/usr/bin/ntfy", PYTHON, PLUGINS, "/usr/bin/dig"];
     match needed.into_iter().find(|path| !workspace().join(path).exists()) {
         Some(path) => Err(MissingPrerequisite { what: format!("{path} is missing"), hint: "make setup".to_owned() }),
         None => Ok(()),

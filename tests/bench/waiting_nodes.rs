@@ -216,7 +216,14 @@ async fn report_and_take_order(
 pub(crate) fn up_to_date_report() -> OrdersReport {
     // Versions follow the clock.
     const NEWEST: u64 = 1 << 52;
-    OrdersReport { bundle_version: NEWEST, roster_version: NEWEST, freshness: None, outcomes: Vec::new(), states: None }
+    OrdersReport {
+        bundle_version: NEWEST,
+        roster_version: NEWEST,
+        freshness: None,
+        outcomes: Vec::new(),
+        states: None,
+        checks: None,
+    }
 }
 
 /// Sends one heartbeat of a node that lacks neither bundle nor roster. With `freshness`, it asks for the worker time.

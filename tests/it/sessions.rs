@@ -307,6 +307,7 @@ async fn one_passphrase_lasts_until_the_key_is_locked() {
         freshness: None,
         outcomes: Vec::new(),
         states: None,
+        checks: None,
     });
     machine.reconnect().await.unwrap();
     machine.forget_challenge();

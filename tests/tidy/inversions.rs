@@ -4,7 +4,7 @@ use super::tree;
 
 const TABLE: &str = "tests/inversions.txt";
 /// Each row adds a few seconds to `make invert`.
-const ROWS_MAX: usize = 170;
+const ROWS_MAX: usize = 171;
 
 #[test]
 fn each_inversion_names_an_existing_function_and_test() {

@@ -78,6 +78,7 @@ const ORDER: &[(&str, &[&str])] = &[
             "keys",
             "stacks",
             "copies",
+            "checks",
             "client",
             "identity",
             "owners",

@@ -12,6 +12,7 @@
 
 mod anchor;
 mod audit_anchors;
+mod checks;
 mod controllers;
 mod entry;
 mod error;
@@ -33,6 +34,7 @@ use tracing::warn;
 
 pub(crate) use anchor::ANCHOR;
 pub use audit_anchors::{AuditAnchor, AuditAnchors};
+pub use checks::{CheckChange, Checks};
 pub use controllers::ControllerRecord;
 pub use entry::{AuthorizedBy, Entry, JoinTokenSigner, JournalMark, NodeNames, OrderEffect, OrderedBy, ShutdownReason};
 pub use error::LedgerError;

@@ -1,16 +1,21 @@
-//! `job`: the main process of a job's unit. It runs only what the daemon has queued.
+//! `job` and `run-check`: the main process of a job's or a check's unit. It runs only what the daemon has accepted.
+
+use std::io::Write as _;
 
 use lucia_daemon::exit::Exit;
 use lucia_daemon::process::disable_core_dumps_and_ptrace;
 use lucia_proto::node::heartbeat::Message;
 use lucia_proto::node::results::{JobEnd, JobSummary};
+use lucia_proto::orders::check_results::CheckState;
 use lucia_proto::orders::{Body, OrderId};
 
 use super::managed::build_runtime;
+use crate::checks::script::format_outcome;
 use crate::host::error_chain;
 use crate::host::root::Root;
 use crate::host::state::StateDir;
 use crate::orders;
+use crate::orders::check::run_check_script;
 use crate::orders::job::process::JobProcess;
 use crate::orders::job::self_test_job;
 use crate::orders::record::{LoadedRecord, OrderRecord, verified_body};
@@ -49,4 +54,11 @@ pub(super) fn run(root: &Root, order: OrderId) -> Result<(), Exit> {
         }
         Ok(process.record_end(summary)?)
     })
+}
+
+pub(super) fn run_check(root: &Root, order: OrderId) -> Result<(), Exit> {
+    disable_core_dumps_and_ptrace()?;
+    let outcome = build_runtime()?.block_on(run_check_script(root, order));
+    let outcome = outcome.unwrap_or_else(|error| (CheckState::Unknown, error_chain(&*error)));
+    Ok(writeln!(std::io::stdout(), "{}", format_outcome(&outcome))?)
 }

@@ -234,6 +234,13 @@ enum Verb {
         /// The stack
         stack: lucia_proto::stacks::names::StackName,
     },
+    /// Run the script of a signed check, and print how it ended; systemd does this at the daemon's request
+    #[command(hide = true)]
+    RunCheck {
+        /// The order's id
+        #[arg(value_name = "ID")]
+        order: lucia_proto::orders::OrderId,
+    },
     /// Run the job of a signed order; systemd does this at the daemon's request
     #[command(hide = true)]
     Job {
@@ -318,6 +325,7 @@ fn run(verb: Verb, root: &Root) -> Result<(), Exit> {
             let check = managed::build_runtime()?.block_on(crate::stacks::registry::check_images(root, &stack));
             show::print_json(&check)
         }
+        Verb::RunCheck { order } => job::run_check(root, order),
         Verb::Job { order } => job::run(root, order),
     }
 }

@@ -1,4 +1,4 @@
-//! How a job, an update check or a subcommand starts a program. The daemon never starts one.
+//! How a job, an update check, a check's unit or a subcommand starts a program. The daemon never starts one.
 
 use std::os::unix::process::CommandExt as _;
 use std::process::{Child, Command};

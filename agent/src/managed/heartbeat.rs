@@ -31,12 +31,14 @@ use lucia_proto::node::removal::REMOVED;
 use lucia_proto::node::report::Purpose;
 use lucia_proto::node::requests::REQUESTS;
 use lucia_proto::node::usage::DETAILS;
+use lucia_proto::orders::check_results::CHECK_RESULTS;
 use lucia_proto::orders::exchange::OrdersReport;
 use lucia_proto::orders::status::STATES;
 use lucia_proto::owners::schedules::SCHEDULES_CHANGED;
 use thiserror::Error;
 use tokio::time::{sleep, timeout};
 
+use super::checks::attach_checks_that_fit;
 use super::names;
 use super::shared::{AppliedStates, DaemonState};
 use super::updates::attach_updates_that_fit;
@@ -168,6 +170,8 @@ pub struct HeartbeatLoop<'a, T> {
     faults: bool,
     /// The same for [`HEALTH`].
     health: bool,
+    /// The same for [`CHECK_RESULTS`].
+    checks: bool,
     /// Why a part of the last reply could not be saved.
     write_fault: Option<StateDiskFault>,
     /// The status report of which the last reply wanted a page, and that page's offset.
@@ -205,6 +209,7 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
             details: false,
             faults: false,
             health: false,
+            checks: false,
             write_fault: None,
             wanted_page: None,
             booted_at: None,
@@ -236,7 +241,7 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
         }
         let beaten = self.send_heartbeat(&certificate).await;
         if !matches!(beaten, Ok(Some(_))) {
-            (self.details, self.wanted_page) = (false, None);
+            (self.details, self.checks, self.wanted_page) = (false, false, None);
             self.shared.contact.send_replace(None);
         }
         match beaten {
@@ -343,7 +348,9 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
         // If the call had to reconnect, the report has named the former connection's address.
         let has_moved = self.client.local_address().await.is_some_and(|address| Some(address) != local_address);
         let has_new_start = self.starts.as_ref().map(StartHistory::start_id) != report.start_id.as_ref();
-        Ok(Some(if has_next_page || has_moved || has_new_start { FOLLOW_UP_GAP } else { delay }))
+        let had_left_out_checks = !std::mem::replace(&mut self.checks, extensions.get(CHECK_RESULTS).is_some());
+        let has_unsent_checks = had_left_out_checks && self.checks && !self.shared.check_results.borrow().is_empty();
+        Ok(Some(if has_next_page || has_moved || has_new_start || has_unsent_checks { FOLLOW_UP_GAP } else { delay }))
     }
 
     /// Returns the delay from an accepted heartbeat to the next.
@@ -470,7 +477,11 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
             detail.gaps.take_if(|_| !self.faults);
             detail.offer.take_if(|_| !self.faults);
         }
-        Ok(report.inspect_err(unsent).ok().map(|report| attach_updates_that_fit(report, updates, self.details)))
+        let Ok(mut report) = report.inspect_err(unsent) else { return Ok(None) };
+        if self.checks {
+            report = attach_checks_that_fit(report, &self.shared.check_results.borrow());
+        }
+        Ok(Some(attach_updates_that_fit(report, updates, self.details)))
     }
 
     /// Processes the orders part of a reply and records the outcome. The outcomes in `accepted_report` are not sent again.

@@ -14,6 +14,7 @@
 //! | `asks` | answers what the policy allows | when asked |
 //! | `jobs` | starts, adopts and stops jobs | with each reply; at least every second while there is a job |
 //! | `schedules` | queues the runs that are due | when one is due; with each reply; 30 s |
+//! | `checks` | runs the checks that owners signed | when one is due; with each reply |
 //! | `results` | reports on jobs and sends answers, until acknowledged | when there is something to send |
 //! | `health` | looks for out-of-memory kills, failed containers and degraded arrays; asks the disks | 30 s; each hour |
 //! | `updates` | has apt count the waiting updates | after 2 min, then 6 h ± a tenth; when asked; after an installation |
@@ -25,6 +26,7 @@
 //! withdraws access and reports that. The daemon has no settings of its own.
 
 pub mod certificate;
+mod checks;
 pub mod directory;
 mod health;
 pub mod heartbeat;
@@ -54,6 +56,7 @@ use tokio::sync::{Mutex, mpsc};
 use tokio::time::{sleep, timeout};
 
 use self::certificate::CertificateLoop;
+use self::checks::ChecksLoop;
 use self::directory::DirectoryLoop;
 use self::heartbeat::HeartbeatLoop;
 use self::jobs::JobsLoop;
@@ -200,6 +203,7 @@ pub async fn run_loops_until_exit<T: Transport>(
         why = Box::pin(queries) => broke("asks", why),
         why = Box::pin(jobs.run_until_fatal_error()) => broke("jobs", why),
         why = Box::pin(schedules::queue_runs_until_fatal_error(&shared, &inbox)) => broke("schedules", why),
+        why = Box::pin(ChecksLoop::new(&runner, &root, &shared, &inbox).run_forever()) => broke("checks", why),
         why = Box::pin(results) => broke("results", why),
         why = Box::pin(updates) => broke("updates", why),
         why = Box::pin(trial.run_forever()) => broke("trial", why),

@@ -19,6 +19,7 @@ use lucia_proto::node::heartbeat::{DirectoryReport, Runtime};
 use lucia_proto::node::packages::PackageList;
 use lucia_proto::node::queries::QueryAnswer;
 use lucia_proto::orders::OrderId;
+use lucia_proto::orders::check_results::CheckResults;
 use lucia_proto::orders::status::StatusReport;
 use lucia_proto::pki::manifest::ReleaseVersion;
 use lucia_proto::stacks::status::StackStatus;
@@ -120,6 +121,8 @@ pub struct DaemonState {
     pub states: watch::Sender<Option<AppliedStates>>,
     /// What the stacks loop last found; `None` before its first look.
     stacks: watch::Sender<Option<StackList>>,
+    /// The last result of each check.
+    pub check_results: watch::Sender<CheckResults>,
     /// How many systemd units have failed, or `None` while systemd is unreachable.
     pub failed_units: watch::Sender<Option<u32>>,
     /// Which units have failed or keep restarting, or `None` while that is unknown.
@@ -174,6 +177,7 @@ impl DaemonState {
             approved_name: watch::Sender::new(None),
             states: watch::Sender::default(),
             stacks: watch::Sender::default(),
+            check_results: watch::Sender::default(),
             failed_units: watch::Sender::new(Some(0)),
             faulty_units: watch::Sender::new(None),
             health: watch::Sender::default(),

@@ -102,8 +102,8 @@ pub enum Shutdown {
 pub struct DesiredState {
     /// The SSH keys of accounts.
     pub keys: OrderedKeys,
-    /// The orders that set schedules.
-    pub schedules: Vec<AcceptedOrder>,
+    /// The orders that set schedules and checks, which count only while the worker lists them.
+    pub listed: Vec<AcceptedOrder>,
 }
 
 /// An order in force, parsed.
@@ -127,6 +127,12 @@ pub struct StateInForce<'a> {
 }
 
 impl StateInForce<'_> {
+    /// Returns the order with its parsed body, or `None` if its head is damaged.
+    #[must_use]
+    pub fn with_body(&self, body: Body) -> Option<AcceptedOrder> {
+        Some(AcceptedOrder { id: self.change.order_id, head: OrderHead::parse(&self.order.head_json).ok()?, body })
+    }
+
     /// Returns what the node reports about the order.
     #[must_use]
     pub fn origin(&self, label: KeyLabel) -> StateOrigin {

@@ -2,6 +2,7 @@
 //!
 //! | module | holds |
 //! |---|---|
+//! | [`checks`] | which checks cover this node, and whether one may run |
 //! | `removal` | the worker's notice that this node is removed |
 //! | `runs` | the runs of schedules |
 //! | `self_test` | the proof that a new release can verify orders |
@@ -12,6 +13,7 @@
 //! worker time by a worker in the bundle, and an order by an owner in the roster. A rejected part changes nothing and
 //! does not affect the others. An order is remembered and in force on disk before it is acted on.
 
+pub mod checks;
 pub mod offer;
 mod removal;
 mod runs;
@@ -82,7 +84,8 @@ pub struct OrderInbox {
     /// Unreported refusals. Kept only in memory: resending such an order produces the refusal again.
     unreported: Vec<NodeOutcome>,
     keys: Arc<OrderedKeys>,
-    schedules: Vec<AcceptedOrder>,
+    /// The schedules and checks in force.
+    listed: Vec<AcceptedOrder>,
     has_news: bool,
     /// The last reply brought a stop, so the next one may bring another.
     stops_arriving: bool,
@@ -128,7 +131,7 @@ impl OrderInbox {
             announced_labels: None,
             answered_at: None,
             answer_arrived_at: Duration::ZERO,
-            schedules: Vec::new(),
+            listed: Vec::new(),
             refused: Vec::new(),
             unreported: Vec::new(),
             keys: Arc::new(OrderedKeys::unknown()),
@@ -187,6 +190,7 @@ impl OrderInbox {
             freshness: question.map(|question| question.nonce),
             outcomes: done.iter().chain(news).take(OUTCOMES_MAX).cloned().collect(),
             states: None,
+            checks: None,
         }
     }
 
@@ -438,12 +442,7 @@ impl OrderInbox {
             Ok(_) | Err(OrderRefusal::AlreadyDone | OrderRefusal::AlreadyInForce | OrderRefusal::BeforeMemory(_)) => {
                 Clearance::Granted
             }
-            Err(
-                OrderRefusal::NoFreshness
-                | OrderRefusal::AwaitingTime { .. }
-                | OrderRefusal::BundleBehind { .. }
-                | OrderRefusal::RosterBehind { .. },
-            ) => Clearance::Later,
+            Err(refusal) if waits_for_worker(&refusal) => Clearance::Later,
             Err(OrderRefusal::Expired { not_after, .. }) if run.is_some() => Clearance::Withdrawn(format!(
                 "its window ended at {not_after}, while it waited for another job or for the worker"
             )),
@@ -473,11 +472,13 @@ impl OrderInbox {
         self.record.as_ref().is_some_and(OrderRecord::is_job_queue_full)
     }
 
-    /// Returns whether jobs are queued while the worker time is unknown, or a schedule waits for a new one.
+    /// Returns whether jobs are queued while the worker time is unknown, or a schedule or check waits for a new one.
     #[must_use]
     pub fn jobs_need_worker_time(&self, since_boot: Duration) -> bool {
         let has_jobs = self.record.as_ref().is_some_and(|record| !record.open_job_orders().is_empty());
-        (has_jobs && self.freshness.worker_time(since_boot).is_none()) || self.has_unconfirmed_schedule()
+        (has_jobs && self.freshness.worker_time(since_boot).is_none())
+            || self.has_unconfirmed_schedule()
+            || self.has_unconfirmed_check()
     }
 
     /// Returns whether an order has a new outcome since the last call. If so, the next heartbeat is sent immediately.
@@ -575,13 +576,13 @@ impl OrderInbox {
     }
 
     fn refresh_desired_state(&mut self) {
-        let unknown = || DesiredState { keys: OrderedKeys::unknown(), schedules: Vec::new() };
-        let DesiredState { keys, schedules } = self.record.as_ref().map_or_else(unknown, orders::desired_state);
-        if schedules.iter().any(|new| self.schedules.iter().all(|known| known.id != new.id)) {
+        let unknown = || DesiredState { keys: OrderedKeys::unknown(), listed: Vec::new() };
+        let DesiredState { keys, listed } = self.record.as_ref().map_or_else(unknown, orders::desired_state);
+        if listed.iter().any(|new| self.listed.iter().all(|known| known.id != new.id)) {
             // Only an answer from after this moment says whether the worker has it.
             self.freshness.restart_request();
         }
-        self.schedules = schedules;
+        self.listed = listed;
         if *self.keys != keys {
             self.keys = Arc::new(keys);
         }
@@ -667,6 +668,17 @@ impl OrderInbox {
             orders,
         }
     }
+}
+
+/// Returns whether a later reply may bring what the check of an order lacks.
+const fn waits_for_worker(refusal: &OrderRefusal) -> bool {
+    matches!(
+        refusal,
+        OrderRefusal::NoFreshness
+            | OrderRefusal::AwaitingTime { .. }
+            | OrderRefusal::BundleBehind { .. }
+            | OrderRefusal::RosterBehind { .. }
+    )
 }
 
 fn remember_revoked_cas(state: &StateDir, bundle: &VerifiedBundle) -> Result<(), StateError> {

@@ -8,6 +8,7 @@
 //! | [`record`] | `orders.json`: states in force, and one-shot orders that leave something to do |
 
 mod cancel;
+pub mod check;
 mod clone_decision;
 mod copy;
 mod exec;
@@ -83,7 +84,7 @@ macro_rules! executors {
 }
 
 executors! {
-    SshKey CloneDecision RemoveIdentity Rename ExecStop Cancel Schedule;
+    SshKey CloneDecision RemoveIdentity Rename ExecStop Cancel Schedule Check;
     jobs Exec Restart RestartService InstallUpdates UpdateAgent InstallRuntime Stack DeleteStackData CopyTo CopyFrom;
     elsewhere Admit ReleaseLapse JoinToken Label Dismiss
 }
@@ -92,7 +93,7 @@ executors! {
 /// unchanged.
 #[must_use]
 pub fn desired_state(record: &OrderRecord) -> DesiredState {
-    let mut all = DesiredState { keys: crate::keys::OrderedKeys::none(), schedules: Vec::new() };
+    let mut all = DesiredState { keys: crate::keys::OrderedKeys::none(), listed: Vec::new() };
     all.keys.is_partial = record.was_previous_record_lost();
     let orders = record.state_orders();
     for change in record.replay_memory().state_log().changes() {
@@ -104,7 +105,7 @@ pub fn desired_state(record: &OrderRecord) -> DesiredState {
             add_to_desired_state(body, &StateInForce { change, order }, &mut all);
         } else {
             tracing::error!("order {} in orders.json is damaged; sign it again", change.order_id.verification_code());
-            all.keys.is_partial |= change.kind != OrderKind::Schedule;
+            all.keys.is_partial |= !change.kind.is_listed_by_worker();
         }
     }
     all

@@ -382,8 +382,13 @@ impl OrderRecord {
     pub fn authority_of_job(&self, id: OrderId) -> Option<&SignedOrder> {
         let job = self.open_job_order(id)?;
         let Some(name) = OrderHead::parse(&job.head_json).ok()?.schedule().cloned() else { return Some(job) };
-        let schedule = self.schedule_order(&name)?;
-        self.states.iter().find(|order| order.id() == schedule)
+        self.state_order(self.schedule_order(&name)?)
+    }
+
+    /// Returns the signed text of a state in force.
+    #[must_use]
+    pub fn state_order(&self, id: OrderId) -> Option<&SignedOrder> {
+        self.states.iter().find(|order| order.id() == id)
     }
 
     /// Ends the states that these orders set.

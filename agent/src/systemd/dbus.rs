@@ -611,7 +611,7 @@ fn invocation_properties(invocation: &Invocation) -> std::io::Result<(Properties
         ("KillMode", Variant::from("control-group")),
     ]);
     properties.extend(invocation.writable.map(|dir| ("ReadWritePaths", Variant::from(vec![dir.to_owned()]))));
-    if invocation.sandbox == Sandbox::RuntimeCheck {
+    if matches!(invocation.sandbox, Sandbox::RuntimeCheck | Sandbox::Check) {
         // These run twice a minute, and a missing Compose must not count as a failed unit or fill the journal.
         properties.extend([
             ("SuccessExitStatus", Variant::from(((1..=255).collect::<Vec<i32>>(), Vec::<i32>::new()))),

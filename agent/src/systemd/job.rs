@@ -32,6 +32,8 @@ pub enum Sandbox {
     Files,
     /// Start an owner's scripts in scopes of their own, which would inherit any confinement.
     ScriptParent,
+    /// Run the script of a check as its account's shell would, with small limits.
+    Check,
     /// Run an owner's script as its account's shell would. The limits bound accidents; nothing could confine root.
     Script {
         /// Its memory limit.
@@ -64,6 +66,18 @@ impl Sandbox {
             }
             Self::Stack | Self::Files => vec![("UMask", 0o077_u32.into())],
             Self::ScriptParent => vec![("UMask", 0o022_u32.into())],
+            Self::Check => vec![
+                ("Slice", "lucia-exec.slice".into()),
+                ("MemoryMax", (256_u64 << 20).into()),
+                ("MemorySwapMax", 0_u64.into()),
+                ("TasksMax", 128_u64.into()),
+                ("CPUWeight", 20_u64.into()),
+                ("IOWeight", 20_u64.into()),
+                ("UMask", 0o022_u32.into()),
+                ("OOMPolicy", "continue".into()),
+                // What a script leaves behind must not delay its result.
+                ("KillSignal", nix::libc::SIGKILL.into()),
+            ],
             Self::Script { memory_mib } => vec![
                 ("Slice", "lucia-exec.slice".into()),
                 ("MemoryMax", (u64::from(memory_mib) << 20).into()),
@@ -128,7 +142,7 @@ impl Job {
         match self.limits.sandbox {
             Sandbox::ReadOnly | Sandbox::RuntimeCheck => properties.push(("ReadWritePaths", vec![JOBS].into())),
             Sandbox::AgentUpdate => properties.push(("ReadWritePaths", vec![JOBS, RELEASES_HOME].into())),
-            Sandbox::PackageManager | Sandbox::Stack | Sandbox::Files | Sandbox::ScriptParent => {}
+            Sandbox::PackageManager | Sandbox::Stack | Sandbox::Files | Sandbox::ScriptParent | Sandbox::Check => {}
             Sandbox::Script { .. } => properties.extend([
                 ("RuntimeDirectory", vec![self.unit_name()].into()),
                 ("RuntimeDirectoryMode", 0o711_u32.into()),

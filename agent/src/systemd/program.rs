@@ -10,6 +10,7 @@ use lucia_proto::base::names::{AccountName, ContainerName, UnitName};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::directory::GroupDn;
 use lucia_proto::node::logs::{LogPosition, LogPriority, SearchText};
+use lucia_proto::orders::OrderId;
 use lucia_proto::stacks::names::StackName;
 
 use super::job::Sandbox;
@@ -75,6 +76,8 @@ pub enum Program {
     },
     /// Prints how a stack's images compare with their registries.
     CheckImages(StackName),
+    /// Runs the script of a check in force, which has this time limit, and prints how it ended.
+    RunCheck(OrderId, Duration),
     /// Has the agent of a signed release, which is not the current one yet, read the node's settings and state.
     CheckRelease(Digest),
     /// Entries of the journal that are at least this severe, in the export format.
@@ -305,6 +308,15 @@ impl Program {
                 // It reads root's logins.
                 sandbox: Sandbox::Stack,
                 ..getent("check-images", &[])
+            },
+            Self::RunCheck(order, limit) => Invocation {
+                path: AGENT_BINARY.into(),
+                arguments: vec!["run-check".to_owned(), order.to_string()],
+                // The program ends the script itself, and can then say why.
+                limit: *limit + Duration::from_secs(20),
+                output_max: 4096,
+                sandbox: Sandbox::Check,
+                ..getent("run-check", &[])
             },
             Self::CheckRelease(id) => Invocation {
                 path: format!("{RELEASES_HOME}/releases/{id}/lucia-node-agent").into(),

@@ -64,8 +64,8 @@ const HEADINGS: [(&str, &[&str]); 4] = [
     (
         "Daily work",
         &[
-            "nodes", "page", "why", "alerts", "logs", "services", "top", "exec", "cp", "reboot", "restart", "updates",
-            "packages", "agents", "stack",
+            "nodes", "page", "why", "alerts", "checks", "logs", "services", "top", "exec", "cp", "reboot", "restart",
+            "updates", "packages", "agents", "stack",
         ],
     ),
     ("Orders", &["sign", "orders", "schedules"]),

@@ -31,7 +31,7 @@ use lucia_proto::pki::key::VerificationCode;
 use super::pages::Page;
 use super::route::RouteTarget;
 use crate::page::{
-    AUDIT_LIST, AccountPage, AddServerPage, AlertsPage, AuditPage, CsvChunk, CurrentUser, DraftingContext,
+    AUDIT_LIST, AccountPage, AddServerPage, AlertsPage, AuditPage, ChecksPage, CsvChunk, CurrentUser, DraftingContext,
     JobCandidate, JobFacts, JoinTokensPage, KeysPage, ListFilter, LogsPage, MachinePage, ORDER_LIST, OrderFacts,
     OrderPage, OrderSearch, OrdersPage, OwnersPage, PAGE_LINES, PackageHistoryPage, PackagesPage, PageContext,
     RemovedPage, RestartPage, RunPage, SchedulesPage, ScriptHeadlines, ScriptsPage, ServerFacts, ServerHistory,
@@ -353,6 +353,7 @@ impl PageRequest {
                 let readers = Vec::from_iter(keys.map(|(_, reader)| Base64PublicKey(reader.key().clone())));
                 render(&StacksPage::new(frame("Stacks"), &all_node_stacks(parts), &stack_orders(parts), &readers))
             }
+            Page::Checks => render(&ChecksPage { frame: frame("Checks"), view: &parts.checks.view() }),
             Page::Schedules => render(&SchedulesPage {
                 frame: frame("Schedules"),
                 schedules: &parts.orders.schedules_view().schedules,

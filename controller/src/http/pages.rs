@@ -47,6 +47,7 @@ pages! {
     Packages "/packages" SignedIn;
     PackageHistory "/packages/history" SignedIn;
     Stacks "/stacks" SignedIn;
+    Checks "/checks" SignedIn;
     Schedules "/schedules" SignedIn;
     Logs "/logs" SignedIn;
     Keys "/keys" SignedIn;

@@ -45,6 +45,7 @@ pub(super) fn fix_button(finding: &Finding, node: &NodeId) -> Option<FixButton> 
             link("Read its log", &format!("/logs#node={node}&source=lucia-node-agent.service"))
         }
         Finding::State(..) => link("Review SSH keys", "/keys"),
+        Finding::FailedCheck(_) => link("Show checks", "/checks"),
         Finding::FailedRun(_) => link("Show schedules", "/schedules"),
         Finding::Stack(..) => link("Show stacks", "/stacks"),
         _ => return None,

@@ -9,6 +9,7 @@ const GROUPS: [(&str, &[Link]); 3] = [
         &[
             ("/", "Servers", "M3 4h18v6H3zM3 14h18v6H3zM7 7h0M7 17h0"),
             ("/alerts", "Alerts", "M4 17l2-3v-4a6 6 0 0 1 12 0v4l2 3zM10 21h4"),
+            ("/checks", "Checks", "M3 12h4l3-7 4 14 3-7h4"),
             ("/updates", "Updates", "M12 3v12M7 10l5 5 5-5M4 20h16"),
             ("/packages", "Packages", "M12 3l8 4v10l-8 4-8-4V7zM4 7l8 4 8-4M12 11v10"),
             ("/stacks", "Stacks", "M12 3l9 5-9 5-9-5zM3 12l9 5 9-5M3 16l9 5 9-5"),

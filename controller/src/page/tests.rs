@@ -16,6 +16,7 @@ use lucia_proto::test_support::OrderWorld;
 use super::*;
 
 mod about;
+mod checks;
 mod jobs;
 mod join_tokens;
 mod lists;

@@ -1,6 +1,6 @@
 //! The controller's logic, in parts: `challenges`, `verifier`, `journal`, `audit`, `fleet`, `people`, `enrollment`,
 //! `long_polls`, `labels`, `removals`, `orders`, `packages`, `jobs`, `join_tokens`, `provisioning`, `registration`,
-//! `scripts`, `history`, `thresholds`, `alerts`, `failover`, `maintenance`. Each owns its locks and tables and calls only parts
+//! `scripts`, `history`, `thresholds`, `checks`, `alerts`, `failover`, `maintenance`. Each owns its locks and tables and calls only parts
 //! before it, so a thread that holds one part's lock may only lock earlier parts.
 //!
 //! Methods that change the journal or use the enrollment queue block on the database, so they must be called where blocking
@@ -11,6 +11,7 @@ mod acts;
 mod alerts;
 mod audit;
 mod challenges;
+mod checks;
 mod criteria;
 mod enrollment;
 mod failover;
@@ -50,7 +51,6 @@ use lucia_proto::node::report::NodeCall;
 
 use crate::bridge::open::QueueEnds;
 use crate::config::Config;
-use crate::store::Database;
 use crate::store::audited::Store;
 use crate::store::export::{ExportFile, Exporter};
 use crate::store::journal_rows::load_journal;
@@ -60,6 +60,7 @@ use crate::store::results::ResultStore;
 use crate::store::site::SiteState;
 use crate::store::table::CachedTable;
 use crate::store::thresholds::ThresholdStore;
+use crate::store::{Database, StoreError};
 use fleet::AcceptedHeartbeat;
 use foundation::Foundation;
 use journal::CONTROLLER;
@@ -71,6 +72,7 @@ pub(crate) use acts::ActRange;
 pub use alerts::Alerts;
 pub use audit::{Audit, AuditLogSize, AuditedChange, Requester};
 pub use challenges::Challenges;
+pub use checks::FleetChecks;
 pub(crate) use criteria::Criteria;
 pub use enrollment::{CertificateStatus, Enrollment};
 pub use failover::Failover;
@@ -118,6 +120,7 @@ pub struct Parts {
     pub scripts: SavedScripts,
     pub history: UsageHistory,
     pub thresholds: FleetThresholds,
+    pub checks: FleetChecks,
     pub alerts: Alerts,
     pub failover: Failover,
     /// The site's CAs and backups.
@@ -261,6 +264,8 @@ impl Parts {
         let history = UsageHistory::new(&foundation, Arc::clone(&fleet), config.history_days);
         let rules = ThresholdStore::open(&store)?;
         let thresholds = FleetThresholds::new(Arc::clone(&audit), Arc::clone(&fleet), config.thresholds.clone(), rules);
+        let checks =
+            FleetChecks::open(&foundation, Arc::clone(&people), Arc::clone(&orders)).map_err(StoreError::from)?;
         let alerts = Alerts::new(
             &foundation,
             Arc::clone(&audit),
@@ -296,6 +301,7 @@ impl Parts {
             scripts,
             history,
             thresholds,
+            checks,
             alerts,
             failover,
             maintenance,
@@ -369,6 +375,7 @@ impl Parts {
         self.provisioning.tick();
         self.registration.tick();
         self.thresholds.tick();
+        self.checks.tick();
         self.alerts.tick();
         self.audit.tick();
         self.fleet.write_due_records();
@@ -380,6 +387,7 @@ impl Parts {
     /// Writes everything still pending. Call it before a stop.
     pub fn flush(&self) {
         self.history.flush();
+        self.checks.flush();
         self.flush_except_history();
     }
 

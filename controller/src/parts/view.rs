@@ -244,7 +244,11 @@ impl Parts {
                 .filter(|it| !is_silent || it.name == AlertKind::CertificateExpired.name());
             let listed = findings.by_ref().take(NODE_FINDINGS_MAX).collect();
             // A finding that does not fit has not ended.
-            let undetermined = undetermined_kinds(line, row.sample.as_ref(), row.usage.as_ref(), updates, &diagnosis);
+            let mut undetermined =
+                undetermined_kinds(line, row.sample.as_ref(), row.usage.as_ref(), updates, &diagnosis);
+            if row.orders.as_ref().is_some_and(|orders| orders.has_undecided_checks) {
+                undetermined.extend([AlertKind::CheckFailed, AlertKind::CheckWarning]);
+            }
             let undetermined: BTreeSet<_> =
                 undetermined.into_iter().map(AlertKind::name).chain(findings.map(|it| it.name)).collect();
             let snapshot = NodeSnapshot {

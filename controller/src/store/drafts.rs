@@ -66,7 +66,7 @@ pub(crate) struct OrderRow {
     /// Its rollout, if it is a wave.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) wave: Option<WaveRow>,
-    /// For a schedule with labels, the nodes that it goes to although it does not name them.
+    /// For a schedule or a check with labels, the nodes that it goes to although it does not name them.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) added_nodes: BTreeSet<NodeId>,
 }

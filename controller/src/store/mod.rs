@@ -6,6 +6,7 @@
 //! `doctor` and `dump` (for backups).
 
 pub(crate) mod audited;
+pub(crate) mod availability;
 pub(crate) mod copies;
 pub(crate) mod database;
 pub(crate) mod document;

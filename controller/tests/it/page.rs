@@ -32,6 +32,7 @@ pub(crate) const DOCUMENTS: &[&str] = &[
     "/packages",
     "/packages/history",
     "/stacks",
+    "/checks",
     "/logs",
     "/keys",
     "/alerts",

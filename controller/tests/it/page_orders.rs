@@ -117,6 +117,7 @@ pub(crate) fn beat_with_states(
         roster_version: world.roster.version(),
         freshness: None,
         outcomes,
+        checks: None,
     });
     if let Some(report) = states {
         beat["extensions"] = value!({STATES: report.digest()});

@@ -51,7 +51,7 @@ fn own_path(session: &TestOwner) -> String {
 fn read_only_sessions_reach_only_their_scope() {
     const ALWAYS: &str = "Onboarding Status Thresholds Nodes Agents Node Events Me Roster Trust Drafts StateOrders Draft Progress \
         Ask:services Ask:containers Updates History Rollout Labels Sessions Passkeys Tokens Audit Acts States Alerts Stacks \
-        JoinTokens Metrics EncryptionKeys Schedules Packages PackageChanges";
+        JoinTokens Metrics EncryptionKeys Schedules Checks Packages PackageChanges";
     const WITH_LOGS: &str =
         "FetchedCopy SentCopy JobResults JobResult Ask:exec-status Ask:logs Scripts Script StackArchive";
     let (site, world) = site_with_owners();

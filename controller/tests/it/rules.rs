@@ -2,7 +2,7 @@
 
 use lucia_people::api::calls::PeopleCall;
 use lucia_proto::base::digest::Digest;
-use lucia_proto::orders::{OrderId, OrderKind};
+use lucia_proto::orders::{Body, Draft, OrderId, OrderKind};
 use lucia_proto::owners::policy::Rule;
 use lucia_proto::owners::rules::AccessRule;
 use lucia_proto::test_support::{OrderWorld, rule};
@@ -10,7 +10,7 @@ use serde_json::json;
 
 use crate::jobs::{OUTPUT, SCRIPT, fleet, report_job_done, sign};
 use crate::links::{make_link, open};
-use crate::owners::{call, publish_roster};
+use crate::owners::{call, publish_roster, token, with_token};
 use crate::sign_in::{call_in_session, cookie};
 use crate::site::Site;
 
@@ -112,5 +112,36 @@ fn second_signature_counts_only_within_rules() {
         permit(&site, &mut world, rule("restart", nodes));
         let reply = call(&site, &world.victor, "POST", &path, &json!(world.victor.sign(&alices)).to_string());
         assert_eq!(reply.status == 200, is_inside, "{}", reply.body);
+    }
+}
+
+#[test]
+fn url_and_script_of_a_check_are_hidden_from_viewers() {
+    let (site, world, node) = fleet();
+    site.set_labels(node.id(), "env=prod");
+    let http = json!({"http": {"url": "https://me:s3cret@shop.test/s3cret?key=s3cret", "text": "s3cret"}});
+    let script = json!({"script": {"interpreter": "sh", "script": SCRIPT, "user": "mq", "arguments": ["s3cret"]}});
+    let (session, token) = (cookie(&open(&site, &make_link(&site, &world.victor))), token(&site, &world));
+    for (name, probe) in [("shop", http), ("queue", script)] {
+        let body = json!({"name": name, "plan": {"probe": probe, "everySeconds": 60, "timeoutSeconds": 10}});
+        let body = Body::parse(OrderKind::Check, &body.to_string()).unwrap();
+        let draft = Draft::new(world.head(OrderKind::Check), &body).unwrap();
+        let code = OrderId::from_head_json(&draft.head_json).verification_code();
+        assert_eq!(site.operator_call("POST", PeopleCall::AddDraft.path(), &json!(draft).to_string()).status, 200);
+        let signature = json!(world.alice.sign(&draft)).to_string();
+        assert_eq!(call(&site, &world.alice, "POST", &PeopleCall::Sign.path_for(&code), &signature).status, 200);
+
+        let shows = |text: String| ["s3cret", SCRIPT, "| uptime"].iter().any(|secret| text.contains(secret));
+        assert!(shows(call(&site, &world.bob, "GET", &PeopleCall::Draft.path_for(&code), "").body));
+        assert!(call(&site, &world.victor, "GET", PeopleCall::Checks.path(), "").body.contains(name));
+        for row in PeopleCall::ALL.iter().filter(|row| row.method() == "GET" && row.member_access().is_some()) {
+            let path = row.path().replace("{id}", node.id().as_str()).replace("{code}", code.as_str());
+            assert!(!shows(call(&site, &world.victor, "GET", &path, "").body), "{path}");
+            assert!(!shows(with_token(&site, &token, "GET", &path, "").body), "{path}");
+        }
+        for path in ["/checks", "/orders", "/audit", &format!("/orders/{code}")] {
+            let page = call_in_session(&site, &session, "GET", path, "");
+            assert_eq!((page.status, page.body.contains(name), shows(page.body)), (200, true, false), "{path}");
+        }
     }
 }

@@ -6,6 +6,7 @@ pub mod alerts;
 pub mod announcements;
 pub mod audit;
 pub mod calls;
+pub mod checks;
 pub mod connector;
 pub mod encryption_keys;
 pub mod failover;

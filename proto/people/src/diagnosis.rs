@@ -17,6 +17,7 @@ use std::fmt;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use crate::api::checks::FailedCheck;
 use crate::api::host_api::{NodeLine, NodeOrderStatus, NodeView, PendingRemoval, Sample};
 use crate::api::order_state::NodeStage;
 use crate::api::owner_api::DraftLine;
@@ -112,6 +113,8 @@ pub enum Finding {
     Stack(Hostname, Box<StackProblem>),
     /// Its last run of a schedule did not succeed.
     FailedRun(Box<FailedRun>),
+    /// One of its checks keeps failing, or does not run.
+    FailedCheck(Box<FailedCheck>),
     /// Its last update check failed for this reason, such as a half-configured dpkg.
     UpdateCheckFailed(Hostname, Option<String>),
     /// An installation of updates is stuck. The node's text names the package, the process and the fix.
@@ -257,6 +260,7 @@ impl fmt::Display for Finding {
             Self::State(name, line) => f.write_str(&line.describe_difference(name)),
             Self::Stack(name, problem) => f.write_str(&problem.describe(name)),
             Self::FailedRun(run) => f.write_str(&run.describe()),
+            Self::FailedCheck(check) => f.write_str(&check.describe()),
             Self::StatesUnknown(why) => {
                 write!(
                     f,
@@ -310,6 +314,7 @@ impl Finding {
             Self::State(_, line) => line.summarize_difference(),
             Self::Stack(_, problem) => problem.summary(),
             Self::FailedRun(run) => run.summary(),
+            Self::FailedCheck(check) => check.summary(),
             Self::StatesUnknown(_) => "SSH keys unknown".to_owned(),
             Self::SystemdUnreachable => "systemd unreachable".to_owned(),
             Self::Fault(_, fault) => fault.summary(),
@@ -575,6 +580,7 @@ impl Diagnosis {
             let finding = |line: &StateLine| Finding::State(node.hostname.clone(), Box::new(line.clone()));
             found.extend(status.differences.iter().map(finding));
             found.extend(status.states_problem.iter().map(|why| Finding::StatesUnknown(escape(why.as_str()))));
+            found.extend(status.failed_checks.iter().cloned().map(Box::new).map(Finding::FailedCheck));
             found.extend(status.failed_runs.iter().cloned().map(Box::new).map(Finding::FailedRun));
             // What an offline node last said about its containers may no longer be true.
             let stacks = status.stack_problems.iter().filter(|_| node.state == Liveness::Online).cloned();
@@ -637,8 +643,8 @@ impl Diagnosis {
 pub fn refused_orders_by_node(drafts: &[DraftLine]) -> BTreeMap<NodeId, Vec<RefusedOrder>> {
     let mut orders: BTreeMap<NodeId, Vec<RefusedOrder>> = BTreeMap::new();
     let mut accepted_later = BTreeSet::new();
-    // A schedule has its own line for the nodes that lack it, and its own finding for a run.
-    for draft in drafts.iter().filter(|draft| draft.schedule.is_none()) {
+    // A schedule has its own line for the nodes that lack it, and its own finding for a run. A check has its own finding.
+    for draft in drafts.iter().filter(|draft| draft.schedule.is_none() && draft.kind != OrderKind::Check) {
         for outcome in &draft.outcomes {
             if outcome.refused.is_none() && (draft.kind.is_job() || draft.kind == OrderKind::CloneDecision) {
                 accepted_later.insert((&outcome.node_id, draft.kind));

@@ -1,4 +1,4 @@
-//! Labels help people choose nodes. Owners sign them, and the register has them. Only a schedule covers nodes that it does not name.
+//! Labels help people choose nodes. Owners sign them, and the register has them. Only a schedule or a check covers nodes that it does not name.
 
 use std::collections::BTreeMap;
 use std::fmt;

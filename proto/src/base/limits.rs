@@ -330,7 +330,19 @@ pub const PENDING_ORDERS_LISTED_MAX: usize = 8;
 /// accepted.
 pub const FRESHNESS_MAX: Duration = Duration::from_secs(24 * 3600);
 /// Size of a worker time payload and of its file: protects the node and the worker.
-pub const FRESHNESS_FILE_MAX: usize = 32 * 1024;
+pub const FRESHNESS_FILE_MAX: usize = 40 * 1024;
+/// Checks in a fleet: each worker time lists them all.
+pub const CHECKS_MAX: usize = 200;
+/// Seconds between two runs of a check.
+pub const CHECK_EVERY_SECONDS: std::ops::RangeInclusive<u32> = 10..=86_400;
+/// Seconds that one run of a check may take.
+pub const CHECK_TIMEOUT_SECONDS: std::ops::RangeInclusive<u32> = 1..=60;
+/// Bytes that a check reads of a response's body, or of a script's output.
+pub const CHECK_READ_MAX: usize = 1 << 20;
+/// Failures in a row that make a check a finding.
+pub const CHECK_FAILURES: u8 = 3;
+/// Until then, a check that has failed is repeated after at most this time.
+pub const CHECK_RETRY: Duration = Duration::from_secs(60);
 /// Schedules in a fleet that are not canceled: each worker time lists them all.
 pub const SCHEDULES_MAX: usize = 128;
 /// How long one signature keeps a schedule running.

@@ -78,6 +78,8 @@ order_kinds! {
     CopyTo = "copy-to";
     /// Nodes send files to an owner's computer.
     CopyFrom = "copy-from";
+    /// Nodes watch a website, a port, a certificate or a script's result, or stop doing so.
+    Check = "check";
 }
 
 checked_text! {

@@ -6,6 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::base::challenge::Nonce;
+use crate::orders::check_results::CheckResults;
 use crate::orders::status::StatusPage;
 use crate::orders::{OrderCode, OrderId, SignedOrder};
 use crate::owners::freshness::SignedFreshness;
@@ -28,6 +29,8 @@ pub struct OrdersReport {
     pub outcomes: Vec<NodeOutcome>,
     /// The part of its status report that the last reply asked for.
     pub states: Option<StatusPage>,
+    /// The results of its checks, if it has any and the last reply allowed them.
+    pub checks: Option<CheckResults>,
 }
 
 /// The outcome of one order on the reporting node.
@@ -82,8 +85,14 @@ mod tests {
     fn report(outcomes: Vec<NodeOutcome>) -> Result<Heartbeat, crate::base::bounded::OutOfBounds> {
         let text = include_str!("../../../tests/vectors/heartbeat-minimal.json");
         let mut fields: HeartbeatFields = json::from_str(text, REPORT_MAX, JSON_DEPTH_MAX).unwrap();
-        fields.orders =
-            Some(OrdersReport { bundle_version: 1, roster_version: 0, freshness: None, outcomes, states: None });
+        fields.orders = Some(OrdersReport {
+            bundle_version: 1,
+            roster_version: 0,
+            freshness: None,
+            outcomes,
+            states: None,
+            checks: None,
+        });
         Heartbeat::try_from(fields)
     }
 

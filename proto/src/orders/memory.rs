@@ -171,7 +171,11 @@ impl OrderMemory {
     #[must_use]
     pub fn needs_newest_format(&self) -> bool {
         self.nonces.iter().any(|used| used.at.is_some())
-            || self.log.changes().iter().any(|change| matches!(change.kind, OrderKind::Cancel | OrderKind::Schedule))
+            || self
+                .log
+                .changes()
+                .iter()
+                .any(|change| matches!(change.kind, OrderKind::Cancel | OrderKind::Schedule | OrderKind::Check))
     }
 
     /// Checks that the order is new, and that a state fits.

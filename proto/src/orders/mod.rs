@@ -9,6 +9,8 @@
 //! Suggested reading order: `body`, a kind, this table, `head`, `signed`, `passkey`, `check`, `memory`,
 //! `description`.
 
+pub mod addresses;
+pub mod check_results;
 pub mod copies;
 pub mod exchange;
 pub mod join_tokens;
@@ -54,6 +56,7 @@ pub use head::{BadSubject, ORDER_TAG, OrderHead, Subject, Terms};
 pub use id::OrderId;
 pub use kinds::admit::Admit;
 pub use kinds::cancel::CancelOrder;
+pub use kinds::check::{BadCheckUser, CheckOrder, CheckPlan, CheckProbe, CheckUser, HttpProbe, ScriptProbe};
 pub use kinds::clone_decision::{CloneDecision, Decision};
 pub use kinds::copy::{BadFileMode, BadFileOwner, BadNodePath, CopyFrom, CopyTo, FileMode, FileOwner, NodePath};
 pub use kinds::dismiss::DismissNode;
@@ -320,6 +323,15 @@ orders! {
     Schedule: ScheduleOrder<Body>;
     CopyTo: CopyTo;
     CopyFrom: CopyFrom;
+    Check: CheckOrder;
+}
+
+impl OrderKind {
+    /// Returns whether its subject has one name in the whole fleet, under which each worker time lists it.
+    #[must_use]
+    pub const fn is_listed_by_worker(self) -> bool {
+        matches!(self, Self::Schedule | Self::Check)
+    }
 }
 
 impl Body {
@@ -333,8 +345,13 @@ impl Body {
     }
 
     /// Returns whether it also applies to nodes that it does not name, if they have its labels.
-    fn covers_labeled_nodes(&self) -> bool {
-        matches!(self, Self::Schedule(ScheduleOrder { plan: Some(plan), .. }) if plan.labels.is_some())
+    #[must_use]
+    pub fn covers_labeled_nodes(&self) -> bool {
+        match self {
+            Self::Schedule(ScheduleOrder { plan: Some(plan), .. }) => plan.labels.is_some(),
+            Self::Check(CheckOrder { plan: Some(plan), .. }) => plan.labels.is_some(),
+            _ => false,
+        }
     }
 }
 

@@ -30,8 +30,8 @@ impl Body {
     #[must_use]
     pub fn missing_permission(&self, signer: &Owner, node: RuleNode<'_>, now: UnixTime) -> Option<String> {
         let node = match self {
-            // A schedule has one name in the whole fleet, so it stops everywhere or nowhere.
-            Self::Schedule(_) if self.covers_whole_fleet() => RuleNode::Any,
+            // It has one name in the whole fleet, so it stops everywhere or nowhere.
+            _ if self.kind().is_listed_by_worker() && self.covers_whole_fleet() => RuleNode::Any,
             _ if self.covers_whole_fleet() => RuleNode::Every,
             _ => node,
         };

@@ -161,6 +161,8 @@ fn restricting_exec_leaves_one_owner_no_root() {
         K::Rename,
         K::RemoveIdentity,
         K::CloneDecision,
+        // The sample probes a URL. A check with a script follows the rule for `exec`.
+        K::Check,
     ];
     let allow = OrderKind::ALL.iter().fold(OrderPolicy::forbid_all(), |all, kind| all.with_rule(*kind, Rule::Allow));
     for (rule, in_roster) in

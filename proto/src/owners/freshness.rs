@@ -19,6 +19,7 @@ use crate::base::limits::{
     FRESHNESS_FILE_MAX, FRESHNESS_INTERVAL, FRESHNESS_MAX, FRESHNESS_QUERY_LIFETIME, JSON_DEPTH_MAX,
 };
 use crate::base::time::UnixTime;
+use crate::owners::checks::RecordedChecks;
 use crate::owners::schedules::RecordedSchedules;
 use crate::pki::bundle::VerifiedBundle;
 use crate::pki::key::PrivateKey;
@@ -37,7 +38,7 @@ pub struct FreshnessRequest {
     pub node_id: NodeId,
     /// Generated for this request.
     pub nonce: Nonce,
-    /// Whether the answer may have the node's labels and the schedules, which an agent without that feature would refuse.
+    /// Whether the answer may have the node's labels, the schedules and the checks, which an agent without that feature would refuse.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub with_labels: bool,
 }
@@ -67,6 +68,9 @@ pub struct FreshnessAnswer {
     pub register: Option<Digest>,
     /// For an owner, and a node that takes labels: the fleet's schedules.
     pub schedules: Option<RecordedSchedules>,
+    /// The fleet's checks. Without `schedules`, it is empty and says nothing.
+    #[serde(default, skip_serializing_if = "RecordedChecks::is_empty")]
+    pub checks: RecordedChecks,
 }
 
 /// Why an answer was refused.

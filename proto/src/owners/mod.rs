@@ -2,6 +2,7 @@
 //! worker time.
 
 pub mod application;
+pub mod checks;
 pub mod encryption_key;
 pub mod freshness;
 pub mod owner;

@@ -36,7 +36,7 @@ checked_text! {
 pub enum RuleSubject<'a> {
     /// At least one subject, whichever it is.
     Any,
-    /// This stack, unit or schedule, or this script as `INTERPRETER:SHA256`.
+    /// This stack, unit, schedule or check, or this script as `INTERPRETER:SHA256`.
     One(&'a str),
     /// All subjects.
     Every,

@@ -151,6 +151,7 @@ fn freshness_exchange(world: &OrderWorld) -> (FreshnessRequest, SignedFreshness)
         labels: None,
         register: None,
         schedules: None,
+        checks: Default::default(),
     };
     let signed = SignedFreshness::sign(&answer, &world.ca.worker_key).unwrap();
     (FreshnessRequest { schema_version: Version, node_id, nonce, with_labels: false }, signed)

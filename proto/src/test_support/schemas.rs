@@ -22,6 +22,7 @@ use crate::node::logs::LogPosition;
 use crate::node::packages::PackageWord;
 use crate::node::registration::{MACHINE_CA_PEM_MAX, MachineCa};
 use crate::orders::{Assertion, OrderId, OrderSignature, Script, Subject};
+use crate::owners::checks::CheckName;
 use crate::owners::freshness::SignedFreshness;
 use crate::owners::owner::{CredentialId, OwnerId, OwnerName};
 use crate::owners::roster::SignedRoster;
@@ -67,6 +68,7 @@ schemas! {
     OwnerId => text("The permanent id of a member of the roster.", HEX_16, 32),
     StartId => text("One start of an agent.", HEX_16, 32),
     Subject => text("The name of an account.", "^[a-z_][a-z0-9._-]*$", 64),
+    CheckName => text("The name of a check.", "^[A-Za-z0-9][A-Za-z0-9_.-]{0,31}$", 32),
     ScheduleName => text("The name of a schedule.", "^[A-Za-z0-9][A-Za-z0-9_.-]{0,31}$", 32),
     PackageWord => text("The name, architecture or version of a package.", "^[A-Za-z0-9+._:~-]+$", 200),
     StackName => text("The name of a stack.", "^[a-z0-9][a-z0-9_-]*$", 63),

@@ -93,7 +93,7 @@ impl Attack {
             Self::Viewer => refused(OrderCode::NotAnOwner),
             Self::EditedBody => refused(OrderCode::BodyMismatch),
             // The worker carries out an order for whichever node it names, if it knows that one.
-            Self::OtherNode if kind == OrderKind::Schedule && !at_node => refused(OrderCode::NotPossible),
+            Self::OtherNode if kind.is_listed_by_worker() && !at_node => refused(OrderCode::NotPossible),
             Self::OtherNode => only(at_node, OrderCode::NotNamed),
             Self::OtherFleet => refused(OrderCode::OtherFleet),
             Self::Again => Some(Expected::Nothing),
@@ -186,6 +186,7 @@ pub(super) fn body(kind: OrderKind, node: &TestNode, now: UnixTime, ssh_key: &st
         | OrderKind::CopyFrom
         | OrderKind::JoinToken
         | OrderKind::Schedule
+        | OrderKind::Check
         | OrderKind::UpdateAgent => Body::sample(kind, &OrderSample { hostname, key: node.key.public().clone(), now }),
     }
 }
@@ -199,6 +200,8 @@ pub(super) enum Evidence {
     JoinToken,
     /// The worker's ledger has a schedule.
     Schedule,
+    /// The worker's ledger has a check.
+    Check,
     /// The node carries it out, not the worker.
     Elsewhere,
 }
@@ -210,6 +213,7 @@ pub(super) fn target_and_evidence(kind: OrderKind) -> (u8, Evidence) {
         OrderKind::ReleaseLapse => (LAPSED, Evidence::Certificate),
         OrderKind::JoinToken => (STRANGER, Evidence::JoinToken),
         OrderKind::Schedule => (LAPSED, Evidence::Schedule),
+        OrderKind::Check => (LAPSED, Evidence::Check),
         OrderKind::CloneDecision => (COPIED, Evidence::Ledger(is_revoked)),
         OrderKind::RemoveIdentity => (LEAVING, Evidence::Ledger(is_revoked)),
         OrderKind::SshKey

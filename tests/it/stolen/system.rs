@@ -209,6 +209,7 @@ impl JailedMachine<'_> {
                         labels: None,
                         register: None,
                         schedules: None,
+                        checks: Default::default(),
                     };
                     Some(SignedFreshness::sign(&answer, &mallory().key).unwrap())
                 }

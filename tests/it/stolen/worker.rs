@@ -88,6 +88,7 @@ impl StolenFleet {
             Evidence::Ledger(predicate) => self.ledger_record_matches(node, predicate),
             Evidence::JoinToken => self.ledger().records().join_tokens().contains_key(&node.fingerprint),
             Evidence::Schedule => !self.ledger().records().schedules().recorded().is_empty(),
+            Evidence::Check => !self.ledger().records().checks().recorded().is_empty(),
             Evidence::Elsewhere => false,
         }
     }

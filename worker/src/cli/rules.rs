@@ -18,6 +18,7 @@ use lucia_proto::base::labels::Labels;
 use lucia_proto::base::text::parse_duration;
 use lucia_proto::node::logs::LogSource;
 use lucia_proto::orders::{Interpreter, OrderKind, ServiceName, amounts_to_root, quote_script};
+use lucia_proto::owners::checks::CheckName;
 use lucia_proto::owners::owner::{KeyUse, Owner, OwnerId, OwnerKey, OwnerName, Role};
 use lucia_proto::owners::rules::{AccessRule, LOGS, Permission, RuleNode, SCRIPT};
 use lucia_proto::owners::schedules::ScheduleName;
@@ -36,7 +37,7 @@ use crate::state_dir::StateDir;
 /// The help of every option that lists permissions.
 pub(super) const KINDS_HELP: &str = "What they may do, separated by commas: logs, restart, restart-service, install-updates, \
     stack, exec, ssh-key, or another kind of order. To limit a kind to one subject: stack:NAME, restart-service:UNIT, \
-    logs:UNIT, script:NAME, schedule:NAME";
+    logs:UNIT, script:NAME, schedule:NAME, check:NAME";
 /// Ten years. A longer one is a typing error.
 const LIFETIME_MAX: Duration = Duration::from_secs(3650 * 86_400);
 
@@ -97,10 +98,13 @@ impl RuleLimits {
             let permission = match (permission.kind(), permission.subject()) {
                 (SCRIPT, None) => return Err(Exit::usage("name the saved script, as in script:clear-cache")),
                 (SCRIPT, Some(name)) if permission.script().is_none() => confirm_saved_script(name, settings_path)?,
-                (kind, None) if kind == OrderKind::Schedule.as_str() && !rule.applies(RuleNode::Every, now()) => {
-                    return Err(Exit::usage(
-                        "a schedule replaces any other of its name in the whole fleet, so name it, as in schedule:nightly",
-                    ));
+                (kind, None)
+                    if OrderKind::from_name(kind).is_some_and(OrderKind::is_listed_by_worker)
+                        && !rule.applies(RuleNode::Every, now()) =>
+                {
+                    return Err(Exit::usage(format!(
+                        "a {kind} replaces any other of its name in the whole fleet, so name it, as in {kind}:nightly"
+                    )));
                 }
                 _ => permission,
             };
@@ -164,6 +168,7 @@ fn parse_permission(word: &str) -> Result<Permission, Exit> {
             parse_argument::<StackName>(&what, subject)?.to_string()
         }
         (_, Some(OrderKind::Schedule)) => parse_argument::<ScheduleName>(&what, subject)?.to_string(),
+        (_, Some(OrderKind::Check)) => parse_argument::<CheckName>(&what, subject)?.to_string(),
         (_, Some(OrderKind::Exec)) => {
             return Err(Exit::usage(format!("to allow one saved script, write script:{subject}")));
         }

@@ -15,6 +15,7 @@ use lucia_proto::files::owner_queue::{
     ROSTER_FILE,
 };
 use lucia_proto::orders::{Body, OrderCode, OrderHead, OrderId, OrderSignature, SignedOrder};
+use lucia_proto::owners::checks::RecordedChecks;
 use lucia_proto::owners::freshness::{FreshnessAnswer, FreshnessRequest, SignedFreshness};
 use lucia_proto::owners::roster::VerifiedRoster;
 use lucia_proto::owners::schedules::RecordedSchedules;
@@ -180,6 +181,10 @@ impl Pass<'_> {
             Execution::Schedule { node, change } => {
                 info!(order = %order_id, schedule = %change.name, stop = ?change.stop, "schedule recorded");
                 (node, Entry::Scheduled { by, change })
+            }
+            Execution::Check { node, change } => {
+                info!(order = %order_id, check = %change.name, removed = change.version.is_none(), "check recorded");
+                (node, Entry::CheckChanged { by, change })
             }
             Execution::CreateJoinToken { terms, not_after } => {
                 info!(order = %order_id, token = %terms.name, uses = terms.uses, until = %not_after, "join token created");
@@ -354,10 +359,11 @@ impl Pass<'_> {
             return Ok(());
         }
         // A removed node must run nothing more, even if the controller keeps the notice from it.
-        let schedules = match known {
-            Some(_) if !request.with_labels => None,
-            Some(record) if record.removal.is_some() => Some(RecordedSchedules::new()),
-            Some(_) | None => Some(self.transaction.records().schedules().recorded().clone()),
+        let records = self.transaction.records();
+        let (schedules, checks) = match known {
+            Some(_) if !request.with_labels => (None, RecordedChecks::new()),
+            Some(record) if record.removal.is_some() => (Some(RecordedSchedules::new()), RecordedChecks::new()),
+            Some(_) | None => (Some(records.schedules().recorded().clone()), records.checks().recorded().clone()),
         };
         let answer = FreshnessAnswer {
             fleet: self.identity.root.sha256(),
@@ -369,6 +375,7 @@ impl Pass<'_> {
             labels: known.filter(|_| request.with_labels).map(|record| record.labels.clone().unwrap_or_default()),
             register: (is_owner && known.is_none()).then_some(register),
             schedules,
+            checks,
         };
         let answer = SignedFreshness::sign(&answer, &self.identity.worker_key)?;
         let answer = FreshnessFile { schema_version: Version, nonce: request.nonce, answer };

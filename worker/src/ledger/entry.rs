@@ -21,6 +21,7 @@ use lucia_proto::pki::endpoint_names::EndpointNames;
 use lucia_proto::pki::key::Fingerprint;
 use serde::{Deserialize, Serialize};
 
+use super::checks::CheckChange;
 use super::schedules::ScheduleChange;
 
 /// What a helper said when it shut a machine down.
@@ -170,6 +171,7 @@ line! {
     wipe_order: Box<SignedOrder>,
     wiped: bool,
     schedule: ScheduleChange,
+    check: CheckChange,
 }
 
 /// The table of entries. `member: Type as place` is one member of the line, `as optional place` is one that may be
@@ -445,6 +447,13 @@ entries! {
         /// What it says.
         change: ScheduleChange as schedule,
     };
+    /// An owner's order set or removed a check.
+    CheckChanged {
+        /// By whom.
+        by: OrderedBy,
+        /// What it says.
+        change: CheckChange as check,
+    };
     /// A join token was revoked.
     JoinTokenRevoked {
         /// The fingerprint of its key.
@@ -617,8 +626,10 @@ impl Line {
     fn from_entry(seq: u64, at: UnixTime, entry: &Entry, prev: Digest) -> Self {
         let mut line = Self::empty(seq, at, entry.kind(), prev);
         entry.put(&mut line);
-        let is_new_kind =
-            matches!(line.kind, Kind::MemberRemoved | Kind::AccessWithdrawn | Kind::Dismissed | Kind::Scheduled);
+        let is_new_kind = matches!(
+            line.kind,
+            Kind::MemberRemoved | Kind::AccessWithdrawn | Kind::Dismissed | Kind::Scheduled | Kind::CheckChanged
+        );
         let has_new_member = line.labels.is_some() || line.certified_name.is_some();
         Self { schema_version: (is_new_kind || has_new_member).then_some(Version), ..line }
     }

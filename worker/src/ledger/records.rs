@@ -16,6 +16,7 @@ use lucia_proto::pki::key::Fingerprint;
 use lucia_proto::register::{AccessState, Authority};
 
 use super::audit_anchors::AuditAnchors;
+use super::checks::Checks;
 use super::controllers::ControllerRecord;
 use super::entry::{AuthorizedBy, Entry, NodeNames, OrderEffect, OrderedBy};
 use super::error::ApplyResult;
@@ -56,6 +57,7 @@ pub struct Records {
     join_tokens: BTreeMap<Fingerprint, JoinTokenRecord>,
     shutdowns: BTreeMap<NodeId, Shutdown>,
     schedules: Schedules,
+    checks: Checks,
     anchors: AuditAnchors,
     /// Orders that were carried out, and when.
     orders: BTreeMap<OrderId, UnixTime>,
@@ -185,6 +187,12 @@ impl Records {
     #[must_use]
     pub fn join_tokens(&self) -> &BTreeMap<Fingerprint, JoinTokenRecord> {
         &self.join_tokens
+    }
+
+    /// Returns the checks.
+    #[must_use]
+    pub const fn checks(&self) -> &Checks {
+        &self.checks
     }
 
     /// Returns the schedules.
@@ -339,6 +347,10 @@ impl Records {
             }
             Entry::Scheduled { by, change } => {
                 self.schedules.apply(change);
+                self.orders.insert(by.order_id, at);
+            }
+            Entry::CheckChanged { by, change } => {
+                self.checks.apply(change);
                 self.orders.insert(by.order_id, at);
             }
             Entry::JoinTokenRevoked { token, order_id } => {

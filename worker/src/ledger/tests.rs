@@ -495,7 +495,7 @@ fn later_kinds_and_members_declare_the_second_format() {
     // Another name needs a third format.
     assert_eq!(
         added.join(" "),
-        "memberRemoved accessWithdrawn dismissed labeled scheduled schemaVersion labels certifiedName wipeOrder wiped schedule"
+        "memberRemoved accessWithdrawn dismissed labeled scheduled checkChanged schemaVersion labels certifiedName wipeOrder wiped schedule check"
     );
     let (node, labels, token) = (|| names(1), || "role=db".parse().unwrap(), names(2).fingerprint);
     let (serial, former_name) = ("7f".to_owned(), Some(names(2).hostname));

@@ -2,7 +2,7 @@
 
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::labels::{BadLabels, Labels};
-use lucia_proto::base::limits::{JOIN_TOKENS_MAX, SCHEDULES_MAX};
+use lucia_proto::base::limits::{CHECKS_MAX, JOIN_TOKENS_MAX, SCHEDULES_MAX};
 use lucia_proto::base::names::{Hostname, JoinTokenName};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::{JoinTokenTerms, OrderBody, OrderHead};
@@ -13,7 +13,7 @@ use thiserror::Error;
 
 use crate::config::Config;
 use crate::decide::Refusal;
-use crate::ledger::{NodeNames, NodeRecord, OrderEffect, Records, ScheduleChange};
+use crate::ledger::{CheckChange, NodeNames, NodeRecord, OrderEffect, Records, ScheduleChange};
 
 /// The inputs to a decision, besides the order.
 #[derive(Clone, Copy, Debug)]
@@ -79,6 +79,12 @@ pub enum ExecuteError {
     /// Another order about the schedule is at least as late.
     #[error("another order has just changed this schedule; see luciactl schedules, and give the command again")]
     ScheduleChanged,
+    /// A worker time has no room for another check.
+    #[error("the fleet has {CHECKS_MAX} checks, which is the limit; remove some")]
+    TooManyChecks,
+    /// Another order about the check is at least as late.
+    #[error("another order has just changed this check; see luciactl checks, and give the command again")]
+    CheckChanged,
     /// Nodes carry out this kind, not the worker.
     #[error("this kind of order is carried out by the node, not the worker")]
     NotForWorker,
@@ -107,6 +113,13 @@ pub enum Execution {
         node: NodeId,
         /// What the order says.
         change: ScheduleChange,
+    },
+    /// A change to a check.
+    Check {
+        /// The order's first node.
+        node: NodeId,
+        /// What the order says.
+        change: CheckChange,
     },
     /// A new join token.
     CreateJoinToken {

@@ -2,6 +2,7 @@
 //! the same ledger lines as the operator's commands.
 
 mod admit;
+mod check;
 mod clone_decision;
 mod dismiss;
 mod execute;
@@ -43,6 +44,7 @@ pub fn execute_order(
         Body::Label(body) => body.execute(head, context, now),
         Body::Dismiss(body) => body.execute(head, context, now),
         Body::Schedule(body) => body.execute(head, context, now),
+        Body::Check(body) => body.execute(head, context, now),
         Body::SshKey(_)
         | Body::Exec(_)
         | Body::ExecStop(_)

@@ -34,6 +34,7 @@ pub(super) fn succeed(request: &RunnerCall) -> ScriptedResult {
             | Program::SealKeyToUnusedPcr
             | Program::UnsealKey
             | Program::CheckImages(_)
+            | Program::RunCheck(..)
             | Program::CheckRelease(_)
             | Program::CheckUpdates { .. }
             | Program::ShowSshdFor(_)

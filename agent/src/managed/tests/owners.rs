@@ -91,6 +91,7 @@ impl FakeFleet {
             labels: self.labels.clone(),
             register: None,
             schedules: None,
+            checks: Default::default(),
             roster_version: self.owners.roster.version(),
             time: self.owners.now.plus(passed),
         };

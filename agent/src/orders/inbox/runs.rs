@@ -34,7 +34,7 @@ fn is_active(recorded: &RecordedSchedules, schedule: Schedule<'_>) -> bool {
 
 impl OrderInbox {
     fn schedules(&self) -> impl Iterator<Item = Schedule<'_>> {
-        self.schedules.iter().filter_map(|order| Schedule::of(order.id, &order.head, &order.body))
+        self.listed.iter().filter_map(|order| Schedule::of(order.id, &order.head, &order.body))
     }
 
     /// Returns the machine's time, within the bounds that the worker's answer proves: the worker signed it after the
@@ -66,9 +66,9 @@ impl OrderInbox {
         self.schedules().any(|schedule| matches!(self.check_confirmed(schedule), Err(OrderRefusal::NoFreshness)))
     }
 
-    /// Asks for the worker time again, unless the last one is from after the worker's schedules last changed.
+    /// Asks for the worker time again, unless the last one is from after the worker's schedules or checks last changed.
     pub fn note_schedules_changed(&mut self, at: UnixTime) {
-        if !self.schedules.is_empty() && self.freshness.signed_time() <= Some(at) {
+        if !self.listed.is_empty() && self.freshness.signed_time() <= Some(at) {
             self.freshness.request_refresh();
         }
     }

@@ -31,7 +31,7 @@ impl OrderInbox {
         }
     }
 
-    /// Dates a lost record, corrects revocations from the future and ends schedules, with a worker time that has just arrived.
+    /// Dates a lost record, corrects revocations from the future and ends schedules and checks, with a worker time that has just arrived.
     pub(super) fn apply_worker_time(
         &mut self,
         state: &StateDir,
@@ -45,6 +45,7 @@ impl OrderInbox {
         let latest = worker_time.max(local_time).max(next.replay_memory().worker_time_lower_bound());
         next.clamp_revocation_dates(latest.plus(ORDER_AHEAD));
         self.end_unrecorded_schedules(&mut next);
+        self.end_unrecorded_checks(&mut next);
         if self.record.as_ref() == Some(&next) { Ok(()) } else { self.persist_record(state, next) }
     }
 

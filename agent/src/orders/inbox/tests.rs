@@ -15,6 +15,7 @@ use lucia_proto::test_support::{OrderWorld, TestCa, grant_key, hostile_orders, k
 use super::*;
 use crate::host::scratch::Scratch;
 
+mod checks;
 mod orders;
 mod rules;
 mod runs;
@@ -91,6 +92,7 @@ impl InboxFixture {
             labels: None,
             register: None,
             schedules: None,
+            checks: Default::default(),
             roster_version: self.world.roster.version(),
             time: NOW.plus(self.uptime - HOUR),
         };

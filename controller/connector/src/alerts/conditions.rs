@@ -29,6 +29,7 @@ const CUT_OFF_AFTER: Duration = Duration::from_secs(240);
 const CUT_OFF_DESPITE_ONE: usize = 5;
 /// The alerts that had no subject in 0.4.0, or only the kind of order.
 const NARROWED_KINDS: [AlertKind; 3] = [AlertKind::ServicesFailed, AlertKind::OrderFailed, AlertKind::DiskUnmeasured];
+const CHECK_KINDS: [AlertKind; 2] = [AlertKind::CheckFailed, AlertKind::CheckWarning];
 
 /// How long things must last.
 #[derive(Clone, Copy, Debug)]
@@ -121,11 +122,13 @@ impl NodeFacts {
         let own = finding.subject.as_ref().map(|subject| subject.as_str());
         self.subjects.iter().any(|(name, subject)| {
             let is_narrower = own.is_none_or(|own| subject.strip_prefix(own).is_some_and(|rest| rest.starts_with(' ')));
-            let is_same_disk = |kind: AlertKind| *name == kind.name() && own == Some(subject);
+            let has_same_subject = |kind: AlertKind| *name == kind.name() && own == Some(subject);
             (is(&NARROWED_KINDS) && *name == finding.name && is_narrower)
-                || (is(&[AlertKind::DiskFull, AlertKind::DiskFilling]) && is_same_disk(AlertKind::DiskUnmeasured))
+                || (is(&[AlertKind::DiskFull, AlertKind::DiskFilling]) && has_same_subject(AlertKind::DiskUnmeasured))
                 // A disk that has filled up stops growing.
-                || (is(&[AlertKind::DiskFilling]) && is_same_disk(AlertKind::DiskFull))
+                || (is(&[AlertKind::DiskFilling]) && has_same_subject(AlertKind::DiskFull))
+                // A check has recovered only once it passes.
+                || (is(&CHECK_KINDS) && CHECK_KINDS.into_iter().any(has_same_subject))
         })
     }
 }

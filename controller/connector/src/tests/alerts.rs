@@ -345,6 +345,16 @@ fn disk_that_has_filled_up_has_not_recovered() {
 }
 
 #[test]
+fn check_has_recovered_only_once_it_passes() {
+    let mut world = AlertWorld::new(1);
+    for (kind, count) in [(Some(AlertKind::CheckFailed), 1), (Some(AlertKind::CheckWarning), 1), (None, 2)] {
+        world.nodes[0].findings =
+            kind.iter().filter_map(|kind| AlertFinding::new(*kind, Some("shop"), "a", "b")).collect();
+        assert_eq!(world.run(HOUR).len(), count, "{kind:?}");
+    }
+}
+
+#[test]
 fn receivers_filter_by_severity_name_label_and_time() {
     let filters = [
         ("night", "quiet-hours = ['Sun 23:00-01:00', 'Tue-Sat 00:00-24:00']"),

@@ -9,6 +9,7 @@ mod alerts;
 mod announcements;
 mod approve;
 mod audit;
+mod checks;
 mod clones;
 mod completions;
 mod contexts;
@@ -80,6 +81,7 @@ verbs! {
     Page(page::PageArgs) = session page::open_page;
     Why(why::Why) = session why::diagnose_node;
     Alerts(alerts::AlertsArgs) = session alerts::run_alerts;
+    Checks(checks::ChecksArgs) = session checks::run_checks;
     Logs(logs::LogsArgs) = at logs::show_logs;
     Services(services::ServicesArgs) = at services::list_services;
     Top(top::TopArgs) = session top::show_top;

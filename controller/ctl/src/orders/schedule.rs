@@ -30,9 +30,10 @@ use crate::orders::timetable::ScheduleOptions;
 use crate::orders::{order, state_orders, worker_time};
 use crate::problem::{FAILED, Failure, USAGE, problems};
 use crate::session::Session;
+use crate::trust::verified::Trust;
 use crate::trust::{self, POLL_GAP, WORKER_WAIT};
 
-const DELIVERY_WAIT: Duration = Duration::from_secs(15);
+pub(crate) const DELIVERY_WAIT: Duration = Duration::from_secs(15);
 
 problems! {
     /// Why a schedule was not signed, or is not confirmed.
@@ -88,7 +89,7 @@ pub(crate) async fn submit_or_schedule(
     };
     let kinds = Vec::from_iter(job.governing_kinds().chain([OrderKind::Schedule]));
     let trust = trust::require_signing_permission(&session.client, me, &kinds).await?;
-    let date = next_issue_time(&session.client, me, &name).await?;
+    let date = next_issue_time(&session.client, me, OrderKind::Schedule, name.as_str()).await?;
     let replaces = match trust.schedules().map(|recorded| (recorded.contains_key(&name), recorded.len())) {
         Some((true, _)) => {
             format!("There is a schedule {name} already. This replaces it, also on nodes that are not chosen now.")
@@ -137,30 +138,39 @@ pub(crate) fn plan_schedule(
     Ok(Box::new(SchedulePlan { job, times, labels, waves }))
 }
 
-/// Returns the worker's time, once it is later than this computer's last order about the schedule.
+/// Returns the worker's time, once it is later than this computer's last order about the schedule or check.
 pub(crate) async fn next_issue_time(
     client: &Client,
     me: &OwnerIdentity,
-    name: &ScheduleName,
+    kind: OrderKind,
+    name: &str,
 ) -> Result<UnixTime, Failure> {
     let date = worker_time::date_order(client, me, false).await?;
     let own = state_orders::load_own(me, &*trust::fetch(client, me).await?);
-    let is_as_late = own.iter().any(|known| {
-        known.head.issued_at >= date && matches!(&known.body, Body::Schedule(order) if order.name == *name)
-    });
+    let mut changes = own.iter().filter_map(|known| known.change.as_ref());
+    let is_as_late = changes.any(|it| it.signed_at >= date && it.kind == kind && it.subject.name.as_str() == name);
     Ok(if is_as_late { worker_time::wait_for_next_second(date).await } else { date })
+}
+
+/// Returns as many orders about a schedule or a check as it takes to name these nodes.
+pub(crate) fn draft_for_nodes(
+    me: &OwnerIdentity,
+    body: &Body,
+    nodes: &BTreeSet<NodeId>,
+    date: UnixTime,
+) -> Result<Vec<Draft>, Failure> {
+    // The controller adds the nodes that get a label later, for which each order must have room.
+    let per_order = if body.covers_labeled_nodes() { ORDER_NODES_MAX / 2 } else { ORDER_NODES_MAX };
+    let draft = |nodes: &[NodeId]| order::draft_with_terms(me, nodes.to_vec(), body, Terms::State, date);
+    Ok(Vec::from_iter(nodes.iter().cloned()).chunks(per_order).map(draft).collect::<Result<_, _>>()?)
 }
 
 impl ScheduleChange<'_> {
     /// Shows the order, asks, signs it, and prints what the worker has confirmed.
     pub(crate) async fn sign_and_confirm(self, session: &Session, me: &OwnerIdentity) -> Result<(), Failure> {
         let (client, ScheduleOrder { name, plan, stop }) = (&session.client, &self.order);
-        let (body, nodes) = (Body::Schedule(self.order.clone()), Vec::from_iter(self.nodes.iter().cloned()));
-        // The controller adds the nodes that get a label later, for which each order must have room.
-        let per_order =
-            if plan.as_ref().is_some_and(|plan| plan.labels.is_some()) { ORDER_NODES_MAX / 2 } else { ORDER_NODES_MAX };
-        let draft = |nodes: &[NodeId]| order::draft_with_terms(me, nodes.to_vec(), &body, Terms::State, self.date);
-        let drafts: Vec<Draft> = nodes.chunks(per_order).map(draft).collect::<Result<_, _>>()?;
+        let body = Body::Schedule(self.order.clone());
+        let drafts = draft_for_nodes(me, &body, self.nodes, self.date)?;
         let first = drafts.first().ok_or(crate::select::SelectionError::NoNodes)?;
         let version = ScheduleVersion::of(first.parse().map_err(SignError::Draft)?.head().body_sha256, self.date);
         let code = OrderId::from_head_json(&first.head_json).verification_code();
@@ -174,7 +184,8 @@ impl ScheduleChange<'_> {
             Some(ScheduleStop::Cancel) => recorded.is_none(),
         };
         let confirmed = !self.no_wait && !sign::needs_two_owners(me, &body);
-        if confirmed && !wait_for_worker(client, me, name, is_shown).await {
+        let is_recorded = |trust: &Trust| trust.schedules().is_some_and(|recorded| is_shown(recorded.get(name)));
+        if confirmed && !wait_for_worker(client, me, is_recorded).await {
             return Err(ScheduleError::Unconfirmed(name.clone(), code).into());
         }
         let line = if confirmed && stop.is_none() { wait_for_nodes(client, name).await } else { None };
@@ -233,17 +244,11 @@ pub(crate) fn describe_lacking_nodes(line: &ScheduleLine) -> Vec<String> {
 }
 
 /// The controller's word would not do, since it could hide a cancellation.
-async fn wait_for_worker(
-    client: &Client,
-    me: &OwnerIdentity,
-    name: &ScheduleName,
-    is_shown: impl Fn(Option<&RecordedSchedule>) -> bool,
-) -> bool {
+pub(crate) async fn wait_for_worker(client: &Client, me: &OwnerIdentity, is_shown: impl Fn(&Trust) -> bool) -> bool {
     let deadline = Instant::now() + WORKER_WAIT;
     while Instant::now() < deadline {
         sleep(POLL_GAP).await;
-        let trust = trust::refresh(client, me, true).await.ok();
-        if trust.as_ref().and_then(|trust| trust.schedules()).is_some_and(|recorded| is_shown(recorded.get(name))) {
+        if trust::refresh(client, me, true).await.is_ok_and(|trust| is_shown(&trust)) {
             return true;
         }
     }

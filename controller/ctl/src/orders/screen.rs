@@ -146,6 +146,13 @@ fn action_lines(order: &ParsedDraft<'_>, width: Option<usize>) -> Vec<String> {
         let (count, size) = (pluralize(text.lines().count() as u64, "line"), pluralize(text.len() as u64, "byte"));
         lines.push(format!("This runs the script above ({count}, {size}) as {}", exec.user()));
     }
+    if let Body::Check(check) = order.body()
+        && let Some(text) = check.script().map(|probe| probe.script.as_str())
+        && lines.len() > SHORT_SCRIPT_ROWS
+    {
+        let (count, size) = (pluralize(text.lines().count() as u64, "line"), pluralize(text.len() as u64, "byte"));
+        lines.push(format!("The script above has {count} and {size}"));
+    }
     lines
 }
 
@@ -159,7 +166,7 @@ fn is_hash_line(body: &Body, line: &str) -> bool {
             let starts = [ScriptInputs::SECRETS_LINE, ScriptInputs::READER_LINE].into_iter();
             return starts.chain(is_shown.then_some("Script SHA-256 ")).any(|start| line.starts_with(start));
         }
-        Body::InstallUpdates(_) | Body::Restart(_) => return line.starts_with("Script SHA-256 "),
+        Body::InstallUpdates(_) | Body::Restart(_) | Body::Check(_) => return line.starts_with("Script SHA-256 "),
         Body::ExecStop(stop) => stop.order.to_string(),
         Body::Cancel(cancel) => cancel.order.to_string(),
         Body::Admit(admit) => admit.fingerprint.to_string(),

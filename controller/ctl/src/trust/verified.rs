@@ -3,6 +3,7 @@
 use lucia_daemon::clock;
 use lucia_people::rights::Rights;
 use lucia_proto::base::time::UnixTime;
+use lucia_proto::owners::checks::RecordedChecks;
 use lucia_proto::owners::freshness::FreshnessAnswer;
 use lucia_proto::owners::owner::Owner;
 use lucia_proto::owners::roster::VerifiedRoster;
@@ -68,6 +69,11 @@ impl Trust {
     /// Returns the schedules that the worker has recorded, if it has answered.
     pub(crate) fn schedules(&self) -> Option<&RecordedSchedules> {
         self.answer.as_ref()?.schedules.as_ref()
+    }
+
+    /// Returns the checks that the worker has recorded, if it has answered.
+    pub(crate) fn checks(&self) -> Option<&RecordedChecks> {
+        self.answer.as_ref().filter(|answer| answer.schedules.is_some()).map(|answer| &answer.checks)
     }
 
     /// Checks that the worker's answer names exactly this bundle, roster and register.

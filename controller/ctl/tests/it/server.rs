@@ -318,6 +318,7 @@ pub(crate) fn with_answer(world: &OrderWorld, view: TrustView, request_line: &st
         labels: None,
         register: view.register.as_ref().map(|signed| signed.unverified_head().unwrap().sha256),
         schedules: None,
+        checks: Default::default(),
     };
     TrustView { answer: Some(SignedFreshness::sign(&answer, &world.ca.worker_key).unwrap()), ..view }
 }

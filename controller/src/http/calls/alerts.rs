@@ -63,7 +63,7 @@ pub(super) async fn node_metrics(state: &AppState, request: &CheckedCall<'_>) ->
     // The text of a large fleet takes tens of megabytes, so only one is built at a time. The memory budget covers the rest.
     let guard = Arc::clone(&state.shared.rendering_metrics).lock_owned().await;
     run_blocking(state, move |parts| {
-        let (_guard, text) = (guard, render_node_metrics(&parts.fleet_readings()));
+        let (_guard, text) = (guard, render_node_metrics(&parts.fleet_readings()) + &parts.checks.render_gauge());
         let answer = |body: Vec<u8>| {
             HttpAnswer { status: StatusCode::OK, body: body.into(), headers: Vec::new() }
                 .with_header(header::CONTENT_TYPE, HeaderValue::from_static(metrics::CONTENT_TYPE))

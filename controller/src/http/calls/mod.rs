@@ -212,6 +212,7 @@ async fn dispatch_people_call(
         PeopleCall::Stacks => json_ok::<on::Stacks>(stacks::list_stacks(state, request).await),
         PeopleCall::Metrics => alerts::node_metrics(state, request).await,
         PeopleCall::Schedules => json_ok::<on::Schedules>(orders::list_schedules(state).await),
+        PeopleCall::Checks => json_ok::<on::Checks>(orders::list_checks(state).await),
         PeopleCall::Labels => json_ok::<on::Labels>(fleet::list_labels(state).await),
         PeopleCall::EncryptionKeys => json_ok::<on::EncryptionKeys>(encryption_keys::list(state).await),
         PeopleCall::AddEncryptionKey => json_ok::<on::AddEncryptionKey>(encryption_keys::add(state, request).await),

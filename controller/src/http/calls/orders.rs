@@ -1,6 +1,7 @@
 //! Handlers for drafts of orders and their signatures.
 
 use lucia_people::api::calls::on;
+use lucia_people::api::checks::ChecksView;
 use lucia_people::api::jobs::is_body_owner_only;
 use lucia_people::api::owner_api::{DraftView, DraftsView, StateOrdersView};
 use lucia_people::api::read_only::ReadScope;
@@ -22,7 +23,7 @@ pub(super) async fn list_drafts(state: &AppState, request: &CheckedCall<'_>) -> 
     run_blocking(state, move |parts| parts.orders.list_drafts(after.as_ref())).await
 }
 
-/// Leaves out the schedules whose script the caller may not read.
+/// Leaves out the schedules and checks whose script or URL the caller may not read.
 pub(super) async fn list_state_orders(state: &AppState, request: &CheckedCall<'_>) -> Result<StateOrdersView, Refusal> {
     let may_read = draft_reader(state, request);
     run_blocking(state, move |parts| {
@@ -105,4 +106,8 @@ pub(super) fn may_read_scripts(state: &AppState, request: &CheckedCall<'_>) -> b
 
 pub(super) async fn list_schedules(state: &AppState) -> Result<SchedulesView, Refusal> {
     run_blocking(state, |parts| Ok(parts.orders.schedules_view())).await
+}
+
+pub(super) async fn list_checks(state: &AppState) -> Result<ChecksView, Refusal> {
+    run_blocking(state, |parts| Ok(parts.checks.view())).await
 }

@@ -6,6 +6,7 @@ use lucia_people::api::alerts::{
 };
 use lucia_people::api::announcements::{AnnouncementApproval, PlainTokenForm};
 use lucia_people::api::audit::AuditView;
+use lucia_people::api::checks::ChecksView;
 use lucia_people::api::connector::{FleetSnapshot, ReportReceipt};
 use lucia_people::api::encryption_keys::EncryptionKeysView;
 use lucia_people::api::history::HistoryView;
@@ -80,6 +81,7 @@ pub(super) fn all() -> Vec<Sample> {
     all.extend(stacks());
     all.extend(packages());
     all.push(schedules());
+    all.push(checks());
     all
 }
 
@@ -250,10 +252,7 @@ fn fleet_views() -> Vec<Sample> {
                 "holder": instance(), "frozen": {"at": AT, "holders": [instance()]},
                 "kept": {"at": AT, "holder": instance(), "refused": [ID]}, "lastRefused": instance(),
                 "renames": [{"at": AT, "actor": "owner:alice", "names": names}],
-                "orders": {
-                    "bundleVersion": 1, "rosterVersion": 1, "differences": [state_line()], "statesProblem": "why", "decision": "1a2b-3c4d-5e6f", "rosterNewest": 1, "asks": true, "answeredAt": AT,
-                    "waiting": [CODE], "failedRuns": [failed_run()], "stackProblems": [{"stack": "shop", "kind": "failed", "detail": "why", "order": CODE}],
-                },
+                "orders": order_status(),
             }),
         ),
         Sample::new::<EventsView>(
@@ -470,6 +469,27 @@ fn schedules() -> Sample {
         "failures": {"count": 1, "first": [failed_run()]},
     });
     Sample::new::<SchedulesView>("SchedulesView", json!({"serverTime": AT, "schedules": [schedule]}))
+}
+
+fn order_status() -> Value {
+    json!({
+        "bundleVersion": 1, "rosterVersion": 1, "differences": [state_line()], "statesProblem": "why", "decision": "1a2b-3c4d-5e6f", "rosterNewest": 1, "asks": true, "answeredAt": AT,
+        "waiting": [CODE], "failedRuns": [failed_run()], "hasUndecidedChecks": true,
+        "failedChecks": [{"name": "shop", "node": check_on_node()}], "stackProblems": [{"stack": "shop", "kind": "failed", "detail": "why", "order": CODE}],
+    })
+}
+
+fn check_on_node() -> Value {
+    json!({"hostname": "web-1", "stage": "running", "state": "critical", "reason": "HTTP 503"})
+}
+
+fn checks() -> Sample {
+    let check = json!({
+        "name": "shop", "code": CODE, "owner": "alice", "about": "https://shop.example.org", "everySeconds": 60,
+        "labels": {"env": "prod"}, "state": "critical", "nodesInState": 1, "nodes": {"count": 1, "first": [check_on_node()]},
+        "days": [{"from": AT, "upSeconds": 600, "downSeconds": 60, "unknownSeconds": 10}],
+    });
+    Sample::new::<ChecksView>("ChecksView", json!({"serverTime": AT, "checks": [check]}))
 }
 
 fn packages() -> [Sample; 2] {

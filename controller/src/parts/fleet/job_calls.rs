@@ -19,6 +19,7 @@ use lucia_proto::node::report::{BodyCall, BodyProof, DownloadRequest, HeaderProo
 use lucia_proto::node::requests::RequestsReport;
 use lucia_proto::node::results::ResultsBody;
 use lucia_proto::orders::OrderId;
+use lucia_proto::orders::check_results::CheckResults;
 
 use super::Fleet;
 use super::calls::AuthenticatedNode;
@@ -131,6 +132,13 @@ impl Fleet {
             (Liveness::from_last_seen(state.last_seen(), self.clock.now()) != Liveness::Online)
                 .then_some(WaitReason::Offline)
         }
+    }
+
+    /// Returns the results of checks in the node's last heartbeat.
+    pub(crate) fn check_results(&self, id: &NodeId) -> CheckResults {
+        let results =
+            self.nodes.get(id).and_then(|known| lock(&known.state).last_heartbeat()?.orders.as_ref()?.checks.clone());
+        results.unwrap_or_default()
     }
 
     /// Whether the node's last check has counted any updates, or any security updates.

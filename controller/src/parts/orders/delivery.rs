@@ -138,7 +138,7 @@ pub(super) struct DeliveryState {
     decisions: BTreeMap<NodeId, Arc<PendingOrder>>,
     /// For views: the keep, split or removal of each node that has not taken effect yet.
     pub(super) pending_decisions: BTreeMap<NodeId, OrderId>,
-    /// When the worker last recorded a change to a schedule.
+    /// When the worker last recorded a change to a schedule or a check.
     pub(super) schedules_changed_at: Option<UnixTime>,
     /// Orders replaced by a later one with the same subject, which the node may already have carried out.
     overtaken: BTreeSet<(NodeId, OrderId)>,

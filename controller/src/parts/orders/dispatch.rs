@@ -22,6 +22,7 @@ use lucia_proto::files::owner_queue::Outcome;
 use lucia_proto::files::owner_queue::{FreshnessFile, OrderAnswerFile, OwnerFile};
 use lucia_proto::node::agent::SupportedKinds;
 use lucia_proto::node::heartbeat::HeartbeatReply;
+use lucia_proto::orders::check_results::CHECK_RESULTS;
 use lucia_proto::orders::exchange::OrdersReport;
 use lucia_proto::orders::status::STATES;
 use lucia_proto::orders::{Actor, CheckContext, Effect, OrderCode, OrderId, OrderKind, OrderMemory};
@@ -31,6 +32,7 @@ use lucia_proto::owners::schedules::SCHEDULES_CHANGED;
 
 use super::Orders;
 use super::book::{OrderBook, to_signed_order};
+use super::checks::active_checks;
 use super::delivery::{OutcomeNote, PendingOrder, WithheldScripts};
 use super::progress::{TrackedOrder, check_signers_authorized, is_final_outcome, is_successful};
 use super::states::{StateIndex, StatesReply};
@@ -79,6 +81,9 @@ impl Orders {
         if let Some(at) = changed_at.filter(|_| caller.supported_kinds.contains(OrderKind::Schedule)) {
             reply.extensions = reply.extensions.with(SCHEDULES_CHANGED, &at.to_string());
         }
+        if caller.supported_kinds.contains(OrderKind::Check) {
+            reply.extensions = reply.extensions.with(CHECK_RESULTS, "1");
+        }
         if states.has_news {
             self.changes.send_modify(|count| *count += 1);
         }
@@ -103,9 +108,12 @@ impl Orders {
         let (differences, stack_problems) = (self.lasting_differences(node), self.stack_problems(node, labels));
         let states_problem = lock(&self.states).last_report(node).and_then(|row| row.report.problem.clone());
         let failed_runs = self.failed_runs_of(node);
+        let (failed_checks, has_undecided_checks) = self.failed_checks_of(node);
         let delivery = lock(&self.delivery);
         NodeOrderStatus {
             failed_runs,
+            failed_checks: failed_checks.into_iter().collect(),
+            has_undecided_checks,
             differences,
             states_problem,
             stack_problems,
@@ -531,9 +539,11 @@ impl Orders {
         // The old index is freed after the lock, which every heartbeat needs.
         let old_states = lock(&self.states).replace_index(states);
         drop(old_states);
+        let checks = active_checks(orders.all());
+        *lock(&self.active_checks) = checks;
         let mut delivery = lock(&self.delivery);
         delivery.pending_decisions = pending;
-        let schedules = orders.all().filter(|entry| entry.kind() == OrderKind::Schedule);
+        let schedules = orders.all().filter(|entry| entry.kind().is_listed_by_worker());
         delivery.schedules_changed_at = schedules.filter_map(|entry| Some(entry.row.worker.as_ref()?.at)).max();
         delivery.set_withheld_scripts(withheld);
         delivery.set_pending_orders(waiting, decisions);

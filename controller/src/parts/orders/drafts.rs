@@ -473,7 +473,9 @@ impl Orders {
                 at: entry.row.at,
                 drafted_by: entry.row.drafted_by.clone(),
                 schedule: changed.or_else(|| entry.head.schedule()).cloned(),
-                awaits_worker: changed.is_some() && entry.row.signed_at.is_some() && entry.row.worker.is_none(),
+                awaits_worker: entry.kind().is_listed_by_worker()
+                    && entry.row.signed_at.is_some()
+                    && entry.row.worker.is_none(),
                 outcomes: entry.outcomes(),
                 wave: self.wave_view(orders, entry, now),
             }

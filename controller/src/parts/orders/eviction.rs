@@ -18,10 +18,11 @@ use lucia_proto::base::limits::{
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::owner_queue::Outcome;
 use lucia_proto::node::liveness::Liveness;
-use lucia_proto::orders::{OrderCode, OrderId, OrderKind};
+use lucia_proto::orders::{OrderCode, OrderId};
 use lucia_proto::owners::owner::OwnerId;
 
 use super::book::OrderBook;
+use super::checks::current_checks;
 use super::progress::TrackedOrder;
 use super::schedules::{ScheduleOrders, current_schedules};
 use super::stacks::revisions_in_use;
@@ -231,14 +232,16 @@ impl OrderBook {
             entry.is_finished(now, node_exists) && !script.is_some_and(|script| script.is_undelivered(now, node_exists))
         };
         let mut ended: Vec<&TrackedOrder> = self.all().filter(may_leave).collect();
-        let scheduled = BTreeSet::from_iter(current_schedules(self.all()).values().flat_map(ScheduleOrders::order_ids));
+        let mut listed =
+            BTreeSet::from_iter(current_schedules(self.all()).values().flat_map(ScheduleOrders::order_ids));
+        listed.extend(current_checks(self.all()).values().flat_map(|known| &known.orders).map(|order| order.id));
         ended.sort_by_cached_key(|entry| {
-            let is_schedule = entry.kind() == OrderKind::Schedule && scheduled.contains(&entry.id);
-            (is_schedule, !entry.is_finished(now, node_exists), entry.row.signed_at.is_some(), entry.row.at, entry.id)
+            let is_listed = entry.kind().is_listed_by_worker() && listed.contains(&entry.id);
+            (is_listed, !entry.is_finished(now, node_exists), entry.row.signed_at.is_some(), entry.row.at, entry.id)
         });
         let revisions = revisions_in_use(self, node_exists);
         let is_needed = |entry: &TrackedOrder| {
-            revisions.contains(&entry.id) || scheduled.contains(&entry.id) || self.is_in_force(entry, now, node_exists)
+            revisions.contains(&entry.id) || listed.contains(&entry.id) || self.is_in_force(entry, now, node_exists)
         };
         if let Some(entry) = ended.iter().find(|entry| !is_needed(entry)) {
             return Some(entry.id);

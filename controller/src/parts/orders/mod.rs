@@ -3,6 +3,8 @@
 //! Each order has one row, and the delivery queues are in memory.
 
 mod book;
+mod check_views;
+mod checks;
 mod copies;
 mod delivery;
 mod dispatch;
@@ -56,6 +58,7 @@ use crate::store::files::{FileStore, STORE_BYTES_MAX};
 use crate::store::results::ResultStore;
 use crate::store::table::{CachedTable, StatesRow};
 use book::OrderBook;
+use checks::ActiveCheck;
 use delivery::{DeliveryState, OwnerQuery};
 use schedules::ScheduleMemo;
 use states::NodeReports;
@@ -66,7 +69,7 @@ pub(super) use reboots::RebootJob;
 
 /// Orders and their delivery.
 ///
-/// Locks are taken in this order: `book`, before any lock of the parts below, then `worker_queued`. `delivery`, `states` and `schedule_memo` come last,
+/// Locks are taken in this order: `book`, before any lock of the parts below, then `worker_queued`. `delivery`, `states`, `schedule_memo` and `active_checks` come last,
 /// and are never held together or during a write.
 pub struct Orders {
     clock: Arc<dyn Clock>,
@@ -89,6 +92,7 @@ pub struct Orders {
     delivery: Mutex<DeliveryState>,
     states: Mutex<NodeReports>,
     schedule_memo: Mutex<ScheduleMemo>,
+    active_checks: Mutex<Vec<Arc<ActiveCheck>>>,
     state_rows: Mutex<CachedTable<StatesRow>>,
     /// Owners' open requests for the worker time.
     owner_queries: Mutex<BTreeMap<NodeId, OwnerQuery>>,
@@ -140,6 +144,7 @@ impl Orders {
             delivery,
             states: Mutex::new(NodeReports::new(state_rows.rows())),
             schedule_memo: Mutex::default(),
+            active_checks: Mutex::default(),
             state_rows: Mutex::new(state_rows),
             owner_queries: Mutex::default(),
             changes,

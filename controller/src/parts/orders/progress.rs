@@ -293,9 +293,9 @@ impl TrackedOrder {
         self.change.as_ref().filter(|_| self.is_reported_state())
     }
 
-    /// Whether status reports show what it sets. A job has its result instead, and a schedule its runs.
+    /// Whether status reports show what it sets. A job has its result instead, and a schedule or a check its runs.
     pub(super) fn is_reported_state(&self) -> bool {
-        self.kind().is_state() && !self.kind().is_job() && self.kind() != OrderKind::Schedule
+        self.kind().is_state() && !self.kind().is_job() && !self.kind().is_listed_by_worker()
     }
 
     /// How far it is on one node. This is the one table that all views derive from.
@@ -496,10 +496,11 @@ impl TrackedOrder {
             (Terms::Revision { subject, revision }, Terms::Revision { subject: of, revision: later }) => {
                 self.kind() == other.kind() && subject == of && revision < later
             }
-            // The orders that name the nodes of one schedule.
+            // The orders that name the nodes of one schedule or check.
             _ if self.has_same_job(other)
                 && self.head.issued_at == other.head.issued_at
-                && self.as_schedule().is_some() =>
+                && self.kind().is_listed_by_worker()
+                && !self.body.is_revocation() =>
             {
                 false
             }

@@ -26,8 +26,9 @@ use lucia_proto::register::Register;
 
 use super::Orders;
 use super::book::{OrderBook, parse_order_row};
+use super::checks::current_checks;
 use super::progress::TrackedOrder;
-use super::schedules::{ScheduleOrders, current_schedules};
+use super::schedules::{ScheduleOrders, current_schedules, with_added_nodes};
 use crate::lock::lock;
 use crate::refusal::Refusal;
 use crate::store::audited::Store;
@@ -67,11 +68,16 @@ impl Orders {
     fn deliver_to_newly_labeled_nodes(&self, book: &mut OrderBook) -> Result<(), Refusal> {
         let mut schedules = current_schedules(book.all());
         schedules.retain(|_, known| known.schedule.plan.labels.is_some() && known.pause.is_none());
-        let ids = Vec::from_iter(schedules.values().flat_map(|known| &known.orders).map(|order| order.id));
+        let mut checks = current_checks(book.all());
+        checks.retain(|_, known| known.plan.labels.is_some());
+        let orders = schedules.values().map(|known| &known.orders).chain(checks.values().map(|known| &known.orders));
+        let ids = Vec::from_iter(orders.flatten().map(|order| order.id));
         let inputs = (self.fleet.register_change_count(), ids);
         let is_news = lock(&self.schedule_memo).labeled_for != inputs;
         let Some(register) = self.fleet.register().filter(|_| is_news) else { return Ok(()) };
-        let changed = Vec::from_iter(schedules.values().flat_map(|known| known.with_newly_labeled_nodes(&register)));
+        let unreached = schedules.values().map(|known| (&known.orders, known.unreached_nodes(&register)));
+        let unreached = unreached.chain(checks.values().map(|known| (&known.orders, known.unreached_nodes(&register))));
+        let changed = Vec::from_iter(unreached.flat_map(|(orders, nodes)| with_added_nodes(orders, nodes, &register)));
         if !changed.is_empty() {
             let saved = changed.into_iter().try_for_each(|order| book.save(order));
             self.rebuild_delivery_index(book);

@@ -127,29 +127,37 @@ impl<'a> ScheduleOrders<'a> {
         nodes
     }
 
-    /// Returns those of its orders that must also go to nodes that have got its labels since, with these nodes added.
-    /// Added nodes that have left the fleet make room.
-    pub(super) fn with_newly_labeled_nodes(&self, register: &Register) -> Vec<TrackedOrder> {
-        let mut waiting =
-            self.covered_nodes(register).into_iter().filter(|(_, order)| order.is_none()).map(|(id, _)| id);
-        let add = |order: &&TrackedOrder| {
-            let (added, signed) = (&order.row.added_nodes, order.head.nodes.len() - order.row.added_nodes.len());
-            let mut nodes = BTreeSet::from_iter(added.iter().filter(|id| register.member(id).is_some()).cloned());
-            nodes.extend(waiting.by_ref().take(ORDER_NODES_MAX.saturating_sub(signed + nodes.len())));
-            (nodes != *added).then(|| {
-                let (mut next, is_gone) = ((*order).clone(), |id: &NodeId| added.contains(id) && !nodes.contains(id));
-                next.row.nodes.retain(|outcome| !is_gone(&outcome.node_id));
-                let staying = order.head.nodes.iter().filter(|id| !is_gone(id));
-                next.head.nodes = Vec::from_iter(BTreeSet::from_iter(staying.chain(&nodes).cloned()));
-                next.row.added_nodes = nodes;
-                next
-            })
-        };
-        self.orders.iter().filter_map(add).collect()
+    /// Returns the nodes that have its labels, and to which none of its orders goes yet.
+    pub(super) fn unreached_nodes(&self, register: &Register) -> Vec<NodeId> {
+        self.covered_nodes(register).into_iter().filter(|(_, order)| order.is_none()).map(|(id, _)| id).collect()
     }
 
     /// Returns the orders that its line is made of.
     pub(super) fn order_ids(&self) -> impl Iterator<Item = OrderId> {
         self.orders.iter().chain(&self.pause).chain(self.runs.values().flatten()).map(|order| order.id)
     }
+}
+
+/// Returns those of one schedule's or check's orders that must also go to some of the `unreached` nodes, with these added.
+/// Added nodes that have left the fleet make room.
+pub(super) fn with_added_nodes(
+    orders: &[&TrackedOrder],
+    unreached: Vec<NodeId>,
+    register: &Register,
+) -> Vec<TrackedOrder> {
+    let mut waiting = unreached.into_iter();
+    let add = |order: &&TrackedOrder| {
+        let (added, signed) = (&order.row.added_nodes, order.head.nodes.len() - order.row.added_nodes.len());
+        let mut nodes = BTreeSet::from_iter(added.iter().filter(|id| register.member(id).is_some()).cloned());
+        nodes.extend(waiting.by_ref().take(ORDER_NODES_MAX.saturating_sub(signed + nodes.len())));
+        (nodes != *added).then(|| {
+            let (mut next, is_gone) = ((*order).clone(), |id: &NodeId| added.contains(id) && !nodes.contains(id));
+            next.row.nodes.retain(|outcome| !is_gone(&outcome.node_id));
+            let staying = order.head.nodes.iter().filter(|id| !is_gone(id));
+            next.head.nodes = Vec::from_iter(BTreeSet::from_iter(staying.chain(&nodes).cloned()));
+            next.row.added_nodes = nodes;
+            next
+        })
+    };
+    orders.iter().filter_map(add).collect()
 }

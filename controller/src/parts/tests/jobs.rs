@@ -1,6 +1,7 @@
 //! A node of this version that waits, takes jobs and reports on them.
 
 mod acts;
+mod checks;
 mod copies;
 mod faults;
 mod files;

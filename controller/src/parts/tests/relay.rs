@@ -44,7 +44,7 @@ const ACCEPTED: DraftState = DraftState::Running;
 /// The report of a node that is up to date.
 pub(super) fn up_to_date_report(fleet: &OrderWorld) -> OrdersReport {
     let (bundle_version, roster_version) = (fleet.bundle.bundle().version, fleet.roster.version());
-    OrdersReport { bundle_version, roster_version, freshness: None, outcomes: Vec::new(), states: None }
+    OrdersReport { bundle_version, roster_version, freshness: None, outcomes: Vec::new(), states: None, checks: None }
 }
 
 /// Sends a heartbeat with this report, and with `start` if given.
@@ -428,6 +428,7 @@ fn freshness_query_is_relayed_without_extra_writes() {
             labels: None,
             register: None,
             schedules: None,
+            checks: Default::default(),
         };
         let answer = SignedFreshness::sign(&answer, &fleet.ca.worker_key).unwrap();
         let file = FreshnessFile { schema_version: Version, nonce: nonce.clone(), answer: answer.clone() };
@@ -484,8 +485,14 @@ fn freshness_query_is_relayed_without_extra_writes() {
 fn reply_contains_only_what_the_node_lacks() {
     let (world, fleet, node) = world_with_owners();
     let short = issue_order(&world, &fleet, &key_draft(&fleet, 4));
-    let nothing =
-        OrdersReport { bundle_version: 0, roster_version: 0, freshness: None, outcomes: Vec::new(), states: None };
+    let nothing = OrdersReport {
+        bundle_version: 0,
+        roster_version: 0,
+        freshness: None,
+        outcomes: Vec::new(),
+        states: None,
+        checks: None,
+    };
     let reply = orders_reply(&world, &node, &nothing);
     assert_eq!(reply.bundle.as_ref(), Some(fleet.bundle.signed()));
     assert_eq!(reply.roster.as_ref(), Some(fleet.roster.signed()));

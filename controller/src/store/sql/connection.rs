@@ -46,7 +46,7 @@ pub(crate) enum Table {
     Connector,
     Announcements,
     PlainTokens,
-    /// Usage, and installed packages.
+    /// Usage, installed packages, and the availability of checks.
     History,
     Files,
     FileChunks,

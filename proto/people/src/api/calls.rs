@@ -23,9 +23,9 @@ use serde::{Deserialize, Serialize};
 use crate::api::read_only::{ReadOnlyForm, ReadOnlyView, ReadScope};
 use crate::api::token::TokenScope;
 use crate::api::{
-    acts, agents, alerts, announcements, audit, connector, encryption_keys, history, host_api, jobs, join_tokens,
-    labels, owner_api, packages, schedules, scripts, sign_in, stacks, states, thresholds, token, updates, uploads,
-    waves,
+    acts, agents, alerts, announcements, audit, checks, connector, encryption_keys, history, host_api, jobs,
+    join_tokens, labels, owner_api, packages, schedules, scripts, sign_in, stacks, states, thresholds, token, updates,
+    uploads, waves,
 };
 
 /// Who may make a call.
@@ -318,6 +318,8 @@ calls! {
     Stacks: "GET" "/api/host/stacks" ? [QueryParam::AfterName, QueryParam::Limit(NODES_PER_ANSWER_MAX, NODES_PER_ANSWER_MAX)], Access::viewer_read(Some(Scope::Nodes)), 0, () => stacks::StacksView, [Code::InvalidOnboardingRequest];
     /// Lists the schedules, with their next and last runs.
     Schedules: "GET" "/api/host/schedules", Access::viewer_read(Some(Scope::Orders)), 0, () => schedules::SchedulesView;
+    /// Lists the checks, with their state on each node and 30 days of availability.
+    Checks: "GET" "/api/host/checks", Access::viewer_read(Some(Scope::Nodes)), 0, () => checks::ChecksView;
     /// Lists the labels of all nodes.
     Labels: "GET" "/api/host/labels", Access::viewer_read(Some(Scope::Nodes)), 0, () => labels::LabelsView;
     /// Lists the saved scripts, without their text.

@@ -13,7 +13,7 @@ use serde::{Deserialize, Deserializer, Serialize, de};
 use lucia_proto::base::bounded::{List, Text};
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::{NodeId, StartId, TaskId};
-use lucia_proto::base::limits::{MESSAGE_MAX, WINDOW_MAX};
+use lucia_proto::base::limits::{CHECKS_MAX, MESSAGE_MAX, WINDOW_MAX};
 use lucia_proto::base::names::{DiskId, Hostname};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::journal::{CloneDecisionRow, FrozenRow, Instance, NameChange};
@@ -498,6 +498,12 @@ pub struct NodeOrderStatus {
     /// The first schedules whose last run here did not succeed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failed_runs: Vec<crate::api::schedules::FailedRun>,
+    /// The checks that keep failing here, or that it lacks.
+    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
+    pub failed_checks: List<crate::api::checks::FailedCheck, CHECKS_MAX>,
+    /// Whether some check has neither passed nor kept failing since it began to run here.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_undecided_checks: bool,
 }
 
 /// The measurements of one heartbeat. Values that the node could not measure are absent.

@@ -219,8 +219,9 @@ pub struct LogView {
     pub restarted: bool,
 }
 
-/// Returns whether only owners and the operator may read this body, because it has a script, which may hold secrets.
+/// Returns whether only owners and the operator may read this body, because it has a script or a URL, which may hold secrets.
 #[must_use]
 pub fn is_body_owner_only(body: &lucia_proto::orders::Body) -> bool {
     body.governing_kinds().any(|kind| kind == OrderKind::Exec)
+        || matches!(body, lucia_proto::orders::Body::Check(check) if check.may_hold_secrets())
 }

@@ -116,6 +116,8 @@ mod tests {
             states_problem: None,
             stack_problems: Vec::new(),
             failed_runs: Vec::new(),
+            failed_checks: Default::default(),
+            has_undecided_checks: false,
             bundle_version: 1,
             roster_version,
             roster_newest: 5,

@@ -2,6 +2,7 @@
 
 pub(super) mod admit;
 pub(super) mod cancel;
+pub(super) mod check;
 pub(super) mod clone_decision;
 pub(super) mod copy;
 pub(super) mod dismiss;

@@ -86,7 +86,7 @@ fn head_and_body_must_match() {
         let both = Draft::new(two(*kind), &body(*kind));
         assert_eq!(
             both.is_ok(),
-            kind.executors() == [Actor::Node] || [OrderKind::Label, OrderKind::Schedule].contains(kind),
+            kind.executors() == [Actor::Node] || *kind == OrderKind::Label || kind.is_listed_by_worker(),
             "{kind:?}"
         );
     }

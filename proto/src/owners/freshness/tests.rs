@@ -33,6 +33,7 @@ impl FreshnessFixture {
             labels: None,
             register: None,
             schedules: None,
+            checks: Default::default(),
         }
     }
 
@@ -190,4 +191,33 @@ fn withholding_controller_cannot_extend_removed_owner_past_a_day() {
     answer.roster_version = 6;
     world.accept(&answer).unwrap();
     assert_eq!(at(&world, HOUR * 20), Err(crate::orders::OrderCode::RosterBehind));
+}
+
+#[test]
+fn answer_with_every_schedule_and_check_fits_its_file() {
+    use crate::base::limits::{CHECKS_MAX, SCHEDULES_MAX};
+    use crate::owners::checks::CheckVersion;
+    use crate::owners::schedules::{RecordedSchedule, ScheduleVersion};
+
+    let (world, nonce) = (OrderWorld::new(NOW), Nonce::from_bytes(&[1; 32]));
+    let schedule = RecordedSchedule { version: ScheduleVersion::of(Digest::ZERO, NOW), paused: true };
+    let check = |number| (format!("{number:032}").parse().unwrap(), CheckVersion::of(Digest::ZERO, NOW));
+    let answer = FreshnessAnswer {
+        fleet: world.fleet,
+        node_id: world.node.node_id.clone(),
+        nonce,
+        bundle_version: NOW.secs(),
+        roster_version: NOW.secs(),
+        time: NOW,
+        labels: Some(Vec::from_iter((0..16).map(|key| format!("{key:032}={key:063}"))).join(",").parse().unwrap()),
+        register: Some(Digest::ZERO),
+        schedules: Some(
+            (0..SCHEDULES_MAX).map(|number| (format!("{number:032}").parse().unwrap(), schedule)).collect(),
+        ),
+        checks: (0..CHECKS_MAX).map(check).collect(),
+    };
+    let signed = SignedFreshness::sign(&answer, &world.ca.worker_key).unwrap();
+    assert_eq!(signed.unverified_answer().unwrap(), answer);
+    let size = json::to_string(&signed).unwrap().len();
+    assert!(size + 128 <= FRESHNESS_FILE_MAX, "{size}");
 }

@@ -179,3 +179,31 @@ fn worker_time_lists_current_schedules_except_for_removed_nodes() {
     story.remove(1, NOW);
     assert_eq!(paused(6, true), Some(vec![]));
 }
+
+#[test]
+fn worker_time_never_lists_a_removed_check_again() {
+    let (story, node) = (Story::with_owner_and_nodes(), TestNode::new(1));
+    let submit = |body: &Body, seconds_ago| {
+        let head = OrderHead::parse(&story.by_alice(&node, &remove_body(&node), 0).head_json).unwrap();
+        let head =
+            OrderHead { kind: body.kind(), issued_at: NOW.minus(secs(seconds_ago)), terms: Terms::State, ..head };
+        let order = crate::fixture::signed(&Draft::new(head, body).unwrap(), &[&owners::alice()]);
+        let id = story.controller.submit_order(&order);
+        story.run_cycle(NOW);
+        story.controller.outcome(id).unwrap().outcome.refused
+    };
+    let count = |random, with_labels| {
+        story.controller.request_freshness_with(&node.node_id, random, with_labels);
+        story.run_cycle(NOW);
+        story.controller.freshness(&node.node_id).unwrap().answer.unverified_answer().unwrap().checks.len()
+    };
+    let set = OrderWorld::new(NOW).body(OrderKind::Check);
+    let removal = Body::Check(lucia_proto::orders::CheckOrder { name: "shop".parse().unwrap(), plan: None });
+    assert_eq!((submit(&set, 9), count(1, true), count(2, false)), (None, 1, 0));
+    assert_eq!(submit(&removal, 7), None);
+    assert_eq!([submit(&set, 8), submit(&set, 7)], [Some(OrderCode::NotPossible); 2]);
+    assert_eq!(count(3, true), 0);
+    assert_eq!((submit(&set, 5), submit(&removal, 6), count(4, true)), (None, None, 1));
+    story.remove(1, NOW);
+    assert_eq!(count(5, true), 0);
+}

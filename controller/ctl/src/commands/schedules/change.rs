@@ -151,7 +151,7 @@ async fn sign_again(
     let (client, me) = (&session.client, session.require_owner("signing a schedule")?);
     trust::require_signing_permission(client, me, &[OrderKind::Schedule]).await?;
     let current = fetch_current(session, me, name, assume_yes).await?;
-    let date = next_issue_time(client, me, name).await?;
+    let date = next_issue_time(client, me, OrderKind::Schedule, name.as_str()).await?;
     let (end, CurrentSchedule { plan: old, nodes, warning, is_paused }) = (choose_end(&current, date)?, current);
     let warning = format!("{warning}\n{}", if is_paused { "It is paused now. This resumes it." } else { "" });
     let times = build_timetable(old.times.every, old.times.zone.as_str(), old.times.window(), date, end)?;

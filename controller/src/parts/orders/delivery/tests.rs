@@ -52,8 +52,14 @@ fn rules_reach_only_new_agents_and_only_once() {
     });
     let mut delivery = delivery_with_trust(&world);
     let mut reply = |roster_version, takes_rules| {
-        let report =
-            OrdersReport { bundle_version: 3, roster_version, freshness: None, outcomes: Vec::new(), states: None };
+        let report = OrdersReport {
+            bundle_version: 3,
+            roster_version,
+            freshness: None,
+            outcomes: Vec::new(),
+            states: None,
+            checks: None,
+        };
         let caller = HeartbeatCaller { takes_rules, ..caller(None, CallerKind::Sole, all_kinds()) };
         delivery.on_heartbeat(&world.node.node_id, &report, &caller, NOW, Duration::ZERO)
     };
@@ -78,8 +84,14 @@ fn overflow_is_sent_with_the_next_heartbeat() {
     let node = &world.node.node_id;
     delivery.set_pending_orders([(node.clone(), vec![order])].into(), BTreeMap::new());
     let holding = |bundle_version, roster_version| {
-        let report =
-            OrdersReport { bundle_version, roster_version, freshness: None, outcomes: Vec::new(), states: None };
+        let report = OrdersReport {
+            bundle_version,
+            roster_version,
+            freshness: None,
+            outcomes: Vec::new(),
+            states: None,
+            checks: None,
+        };
         (bundle_version, report)
     };
     let hour = Duration::from_secs(3600);
@@ -147,7 +159,14 @@ fn unsupported_order_waits_without_blocking_later_ones() {
 
 /// A node's report with this question, or with none.
 fn report_with_nonce(nonce: Option<&Nonce>) -> OrdersReport {
-    OrdersReport { bundle_version: 9, roster_version: 9, freshness: nonce.cloned(), outcomes: Vec::new(), states: None }
+    OrdersReport {
+        bundle_version: 9,
+        roster_version: 9,
+        freshness: nonce.cloned(),
+        outcomes: Vec::new(),
+        states: None,
+        checks: None,
+    }
 }
 
 fn nonces() -> [Nonce; 3] {
@@ -201,6 +220,7 @@ fn instances_cannot_displace_each_others_queries() {
             labels: None,
             register: None,
             schedules: None,
+            checks: Default::default(),
         };
         SignedFreshness::sign(&answer, &world.ca.worker_key).unwrap()
     };

@@ -139,6 +139,7 @@ fn deferred_order_blocks_none_and_wakes_when_ready() {
         labels: None,
         register: None,
         schedules: None,
+        checks: Default::default(),
     };
     let answer = SignedFreshness::sign(&answer, &story.fleet.ca.worker_key).unwrap();
     write(&path, &FreshnessFile { schema_version: Version, nonce, answer }.to_bytes().unwrap());

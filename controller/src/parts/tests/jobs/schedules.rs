@@ -37,7 +37,7 @@ impl JobFixture {
         draft
     }
 
-    fn accept_next_order(&self, node: &Machine) -> Option<OrderId> {
+    pub(super) fn accept_next_order(&self, node: &Machine) -> Option<OrderId> {
         let order_id = self.beat_as(node, 1, &up_to_date_report(&self.fleet)).orders?.order?.id();
         let outcomes = vec![NodeOutcome { order_id, refused: None }];
         self.beat_as(node, 1, &OrdersReport { outcomes, ..up_to_date_report(&self.fleet) });

@@ -2,6 +2,7 @@
 
 use lucia_proto::checked_text;
 use lucia_proto::node::health::HealthArea;
+use lucia_proto::orders::check_results::CheckState;
 use serde::{Deserialize, Serialize};
 use strum::{Display, EnumString, IntoStaticStr, VariantArray};
 
@@ -51,11 +52,11 @@ macro_rules! alert_kinds {
 }
 
 alert_kinds! {
-    Critical: SiteCutOff Offline Frozen CertificateExpired ControllerDown WorkerDown;
+    Critical: SiteCutOff Offline Frozen CertificateExpired ControllerDown WorkerDown CheckFailed;
     Warning: NodeRemoved NeverSeen Certificate Directory DiskFull DiskFilling DiskReadOnly DiskUnmeasured AgentDisk UsageUnknown
         CpuBusy LoadHigh MemoryFull SwapFull Temperature OomKill ContainerFailed ArrayDegraded DiskFailing
         OrdersPaused SshKeys UpdateFailed
-        SecurityBlocked AgentUpdate SystemdUnreachable ServicesFailed Stack Schedule OrderFailed OrderRefused
+        SecurityBlocked AgentUpdate SystemdUnreachable ServicesFailed Stack Schedule CheckWarning OrderFailed OrderRefused
         RejectedClone RecordConflict Failover Ca Backup ReceiverFailing MessagesDropped ConnectorFailing;
     Info: SecurityUpdates RebootRequired OldLibraries Hostname SecondOwnerNeeded MachineWaiting BackupOnHost;
 }
@@ -163,6 +164,11 @@ impl Finding {
             Self::StatesUnknown(_) => AlertKind::SshKeys,
             Self::Stack(_, problem) => return (AlertKind::Stack, Some(problem.subject())),
             Self::FailedRun(run) => return (AlertKind::Schedule, Some(run.schedule.to_string())),
+            Self::FailedCheck(check) => {
+                let is_critical = check.node.state == CheckState::Critical;
+                let kind = if is_critical { AlertKind::CheckFailed } else { AlertKind::CheckWarning };
+                return (kind, Some(check.name.to_string()));
+            }
             Self::UpdateCheckFailed(..) => AlertKind::UpdateFailed,
             Self::UpdateStalled(_) => return (AlertKind::UpdateFailed, Some("installation".to_owned())),
             Self::AgentRolledBack(..) | Self::AgentTrialStuck(_) => AlertKind::AgentUpdate,

@@ -70,7 +70,7 @@ pub struct DraftLine {
     /// The schedule that it changes, or of which it is a run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schedule: Option<ScheduleName>,
-    /// Whether `outcomes` lacks the worker's, because nodes get the stop of a schedule without waiting for it.
+    /// Whether `outcomes` lacks the worker's, because nodes get the stop of a schedule or check without waiting for it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub awaits_worker: bool,
     /// Its stage on each node that carries it out, once it is signed.
@@ -174,7 +174,7 @@ impl DraftLine {
         self.outcomes.iter().enumerate().map(move |(at, outcome)| match (has_worker, at) {
             (true, 0) => (Actor::Worker, outcome),
             (true, 1) | (false, _) => (Actor::Node, outcome),
-            (true, _) if self.schedule.is_some() => (Actor::Node, outcome),
+            (true, _) if self.kind.is_listed_by_worker() => (Actor::Node, outcome),
             (true, _) => (Actor::Controller, outcome),
         })
     }

@@ -1,4 +1,4 @@
-//! The guides to alerts and to DNS and DHCP, with real peers on the site's host.
+//! The guides to alerts, to checks and to DNS and DHCP, with real peers on the site's host.
 
 use std::fs;
 use std::time::Duration;
@@ -8,9 +8,10 @@ use lucia_qualification::docker::{self, IMPORT_IMAGE};
 use lucia_qualification::guide::block_text;
 use lucia_qualification::node::Node;
 use lucia_qualification::packages::Suite;
-use lucia_qualification::peers::{API_KEY, PASSWORD, PeerProcess, Peers};
+use lucia_qualification::peers::{API_KEY, PASSWORD, PLUGINS, PeerProcess, Peers};
 use lucia_qualification::quickstart::Quickstart;
 use lucia_qualification::wait::wait_every;
+use lucia_qualification::workspace;
 use serde_json::{Value, json};
 
 use super::reader::{Block, block, finish, lend_program, owner, remove_name_server, root, shorten_heartbeats};
@@ -149,6 +150,45 @@ fn break_containers(fleet: &Quickstart, peers: &Peers, topic: &str) {
     assert!(!sh(&fleet.site, "luciactl why web-1").contains("container stopped"));
     sh(server, "docker rm --force dies ill");
     alerts.iter().for_each(|words| wait_for_message(peers, topic, true, words));
+}
+
+fn fail_a_check(fleet: &Quickstart, peers: &Peers, topic: &str) {
+    let (site, server) = (&fleet.site, &fleet.servers["web-1"]);
+    let plugins = server.root().join("usr/lib/nagios/plugins");
+    fs::create_dir_all(&plugins).unwrap();
+    for name in ["check_load", "check_dummy"] {
+        fs::copy(workspace().join(PLUGINS).join(name), plugins.join(name)).unwrap();
+    }
+    sh(
+        server,
+        "echo 1 >/etc/lucia-test-check; chmod -R a+rX /usr/lib/nagios
+        mkdir -p /etc/ssl/certs; cp /etc/lucia/root.pem /etc/ssl/certs/ca-certificates.crt",
+    );
+    let behave = |script: &str| sh(server, &format!("echo '{script}' >/run/depth; chmod 644 /run/depth"));
+    let wait_for_reason =
+        |name: &str, reason: &str| eventually(site, &format!("luciactl checks show {name} | grep '{reason}'"));
+    behave(r#"/usr/lib/nagios/plugins/check_dummy 2 "$(id -un) sees 900 waiting|depth=900""#);
+    owner(fleet).run("echo '. /run/depth' >depth.sh; luciactl nodes label web-1 role=mq --yes");
+
+    block("checks.md#add-a-check")
+        .with("https://shop.example.org/health --cert-days 14", "https://controller.example.org:8443/sign-in")
+        .run(owner(fleet));
+    block("checks.md#run-a-script-or-a-nagios-plugin").with("--every 1m", "--every 1m --timeout 3s").run(owner(fleet));
+    wait_for_reason("shop", "HTTP 200.*the certificate ends");
+    wait_for_reason("load", "load average");
+    block("checks.md#see-the-results").run(owner(fleet));
+    block("checks.md#remove-a-check").run(owner(fleet));
+    wait_for_message(peers, topic, false, "CRITICAL: nobody sees 900 waiting. ");
+
+    behave("yes");
+    wait_for_reason("queue", "more than 1 MiB");
+    behave("setsid sleep 777 & sleep 777");
+    wait_for_reason("queue", "did not end");
+    behave("true");
+    wait_for_message(peers, topic, true, "check queue");
+    owner(fleet).run("luciactl checks remove queue --yes; luciactl checks remove load --yes");
+    eventually(server, "! pgrep -x -f 'sleep 777' && ! systemctl list-units --all | grep lucia-run-check");
+    assert_eq!(sh(server, "systemctl show -P NRestarts lucia-node-agent").trim(), "0");
 }
 
 /// As on a new host, where the connector's package is installed before its credentials are back.
@@ -292,6 +332,7 @@ fn guides_lead_to_alerts_records_and_reservations() {
         send_first_alert(fleet, &peers, &topic);
         cross_a_threshold(fleet, &peers, &topic);
         break_containers(fleet, &peers, &topic);
+        fail_a_check(fleet, &peers, &topic);
         restore_starts_the_connector(fleet);
         add_other_receivers(fleet, &peers);
         keep_records(fleet, &peers, &adguard, dig);
