@@ -88,7 +88,7 @@ fn unit_or_container(cgroup: &str, containers: &[ListedService]) -> Option<Strin
     let id = cgroup.trim_start_matches("docker-").trim_end_matches(".scope");
     if id.len() == 64 && id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         let name = containers.iter().find(|container| container.id.as_str() == id).and_then(ListedService::name);
-        return Some(format!("container {}", name.or(id.get(..12))?));
+        return Some(format!("container {}", name.or_else(|| id.get(..12))?));
     }
     matches!(cgroup.rsplit_once('.'), Some((_, "service" | "scope"))).then(|| cgroup.to_owned())
 }
