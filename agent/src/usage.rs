@@ -2,6 +2,7 @@
 //!
 //! Every reading is either within a heartbeat's bounds or absent, so that a broken sensor never blocks heartbeats.
 
+mod activity;
 pub(crate) mod cgroups;
 mod detail;
 mod gpu;
@@ -12,7 +13,8 @@ use std::time::Duration;
 
 use lucia_proto::base::bounded::Text;
 use lucia_proto::base::limits::{LOAD_MAX, UPTIME_MAX};
-use lucia_proto::node::usage::UsageDetail;
+use lucia_proto::node::usage::{Activity, UsageDetail};
+use tokio::time::Instant;
 
 pub(crate) use self::os::os_version;
 use crate::host::boot::{self, BootId};
@@ -70,6 +72,7 @@ pub struct Sampler {
     root: Root,
     previous_ticks: Option<CpuTicks>,
     traffic: detail::TrafficCounters,
+    activity: activity::ActivityCounters,
     /// Read once, since it cannot change while the process runs.
     boot_id: Option<BootId>,
     /// Whether the failure to read has already been logged.
@@ -84,6 +87,7 @@ impl Sampler {
             root: root.clone(),
             previous_ticks: None,
             traffic: detail::TrafficCounters::default(),
+            activity: activity::ActivityCounters::default(),
             boot_id: boot::boot_id(root).ok(),
             failure_logged: false,
         }
@@ -98,6 +102,11 @@ impl Sampler {
         }
         self.failure_logged = readings.is_none();
         readings
+    }
+
+    /// Asks Docker for the names of the containers that the last reading has found, if that is due.
+    pub async fn refresh_container_names(&mut self) {
+        self.activity.refresh_names(&self.root).await;
     }
 
     fn take_readings(&mut self) -> Option<Readings> {
@@ -128,6 +137,10 @@ impl Sampler {
                 disks: disks.into_iter().collect(),
                 network: self.traffic.sample_rates(&self.root, uptime_seconds).into_iter().collect(),
                 faults: Some(detail::disk_faults(&self.root)),
+                activity: Some(Box::new(Activity {
+                    io_wait_permille: ticks.and_then(|ticks| ticks.waiting_permille_since(former?)),
+                    ..self.activity.sample(&self.root, Instant::now())
+                })),
             },
             unmeasured_disks,
             is_stale: false,
@@ -138,7 +151,9 @@ impl Sampler {
 /// Time spent by all processors since boot, in ticks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct CpuTicks {
+    /// Includes `waiting`.
     idle: u64,
+    waiting: u64,
     all: u64,
 }
 
@@ -154,7 +169,12 @@ impl CpuTicks {
         let idle = *ticks.get(3)?;
         let waiting = ticks.get(4).copied().unwrap_or(0);
         let all = ticks.iter().try_fold(0_u64, |sum, ticks| sum.checked_add(*ticks))?;
-        Some(Self { idle: idle.checked_add(waiting)?, all })
+        Some(Self { idle: idle.checked_add(waiting)?, waiting, all })
+    }
+
+    fn waiting_permille_since(self, earlier: Self) -> Option<u16> {
+        let (waiting, all) = (self.waiting.checked_sub(earlier.waiting)?, self.all.checked_sub(earlier.all)?);
+        waiting.checked_mul(1000)?.checked_div(all).filter(|permille| *permille <= 1000)?.try_into().ok()
     }
 
     /// Returns `None` if no time has passed or a counter decreased, as `iowait` sometimes does.

@@ -30,6 +30,12 @@ fn assert_site_opens(release: &Path, machines: &Machines) {
         machines.run("root@site$ lucia-controller doctor").assert_success();
         let _controller = machines.start_controller();
         assert_listings(release, "site.txt", WORKER_RUNS, |command| machines.run(command));
+        if ["0.3.0", "0.4.0"].iter().any(|version| release.ends_with(version)) {
+            let history = machines.run("root@site$ luciactl nodes history web-1 --json").assert_success();
+            let is_unknown = |name: &&str| !history.contains(name);
+            let later = ["swap", "diskRead", "diskWritten", "ioWait", "Pressure", "mount", "containers"];
+            assert!(history.contains("cpuPercent") && later.iter().all(is_unknown), "{history}");
+        }
         // Version 0.3 listed keys in another form.
         let keys = machines.run("root@site$ luciactl keys list").assert_success();
         assert!(keys.contains("laptop") && !keys.contains("visitor"), "{keys}");

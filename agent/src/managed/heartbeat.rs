@@ -29,7 +29,7 @@ use lucia_proto::node::queries::QueryKind;
 use lucia_proto::node::removal::REMOVED;
 use lucia_proto::node::report::Purpose;
 use lucia_proto::node::requests::REQUESTS;
-use lucia_proto::node::usage::DETAILS;
+use lucia_proto::node::usage::{ACTIVITY, DETAILS};
 use lucia_proto::orders::exchange::OrdersReport;
 use lucia_proto::orders::status::STATES;
 use lucia_proto::owners::schedules::SCHEDULES_CHANGED;
@@ -154,6 +154,8 @@ pub struct HeartbeatLoop<'a, T> {
     details: bool,
     /// The same for [`FAULTS`].
     faults: bool,
+    /// The same for [`ACTIVITY`].
+    activity: bool,
     /// Why a part of the last reply could not be saved.
     write_fault: Option<StateDiskFault>,
     /// The status report of which the last reply wanted a page, and that page's offset.
@@ -190,6 +192,7 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
             starts: None,
             details: false,
             faults: false,
+            activity: false,
             write_fault: None,
             wanted_page: None,
             booted_at: None,
@@ -316,6 +319,7 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
         }
         self.shared.contact.send_replace(report.start_id.clone().filter(|_| extensions.get(REQUESTS).is_some()));
         (self.details, self.faults) = (extensions.get(DETAILS).is_some(), extensions.get(FAULTS).is_some());
+        self.activity = extensions.get(ACTIVITY).is_some();
         if let Some(list) = self.installed.list().filter(|_| extensions.get(INSTALLED_PACKAGES).is_some()) {
             self.shared.outbox.send_modify(|outbox| _ = outbox.packages.get_or_insert_with(|| (Arc::clone(list), 0)));
         }
@@ -356,6 +360,10 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
             state_disk: disks.state_disk.or(self.write_fault),
             ..disks
         });
+        readings.detail.activity.take_if(|_| !self.activity);
+        if let Some(activity) = &mut readings.detail.activity {
+            activity.containers.take_if(|_| !policy.queries.contains(&QueryKind::Containers));
+        }
         let directory = self.shared.directory_gate.borrow().report.clone();
         let starts = match &mut self.starts {
             Some(starts) => starts,

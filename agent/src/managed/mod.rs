@@ -232,9 +232,10 @@ async fn sample_usage_forever(
             shared.readings.send_modify(|last| last.iter_mut().for_each(|last| last.is_stale = true));
         }
         shared.set_watchdog_deadline("usage", COUNT_WITHIN + SAMPLE_EVERY);
-        let (failed, sampled) = tokio::join!(
+        let (failed, sampled, _) = tokio::join!(
             timeout(COUNT_WITHIN, runner.count_failed_units()),
-            timeout(COUNT_WITHIN, runner.sample_units())
+            timeout(COUNT_WITHIN, runner.sample_units()),
+            timeout(COUNT_WITHIN, Box::pin(sampler.refresh_container_names()))
         );
         let failed = failed.ok().flatten();
         shared

@@ -92,6 +92,7 @@ async fn run_update_check(runner: &impl Runner, force_refresh: bool) -> UpdateFi
 
 /// Adds as much of the summary as the controller accepts and the report has room for. Never makes a heartbeat fail.
 pub(super) fn attach_updates_that_fit(report: Heartbeat, updates: Option<Updates>, include_details: bool) -> Heartbeat {
+    let report = without_containers_if_too_long(report, updates.as_ref());
     let Some(mut updates) = updates else { return report };
     updates.detail = updates.detail.filter(|_| include_details);
     updates.packages.truncate(UPDATE_PACKAGES_MAX);
@@ -101,6 +102,19 @@ pub(super) fn attach_updates_that_fit(report: Heartbeat, updates: Option<Updates
     };
     let counts = Updates { packages: Vec::new(), detail: None, ..updates.clone() };
     [updates, counts].into_iter().find_map(attach).unwrap_or(report)
+}
+
+/// The usage of containers only feeds charts, so it is the first to give way.
+fn without_containers_if_too_long(report: Heartbeat, updates: Option<&Updates>) -> Heartbeat {
+    let mut fields = HeartbeatFields { updates: updates.cloned(), ..(*report).clone() };
+    if json::to_string(&fields).is_ok_and(|text| text.len() <= REPORT_MAX) {
+        return report;
+    }
+    fields.updates = None;
+    if let Some(activity) = fields.usage.as_mut().and_then(|usage| usage.activity.as_mut()) {
+        activity.containers = None;
+    }
+    fields.try_into().unwrap_or(report)
 }
 
 #[cfg(test)]
@@ -216,6 +230,21 @@ mod tests {
                 details,
             );
             assert_eq!(sent.updates.as_ref().map(|sent| (sent.packages.len(), sent.detail.is_some())), expected);
+        }
+
+        let container =
+            serde_json::json!({"name": "a".repeat(128), "cpuMillicores": 1000, "memoryBytes": 1_000_000_000});
+        let activity = serde_json::json!({"containers": {"count": 64, "first": vec![container; 64]}});
+        let usage =
+            serde_json::from_value(serde_json::json!({"disks": [], "network": [], "activity": activity})).unwrap();
+        let report: Heartbeat = HeartbeatFields { usage, ..(*report).clone() }.try_into().unwrap();
+        for (letter, containers) in [("a", 64), ("é", 0)] {
+            let (name, text) = (letter.repeat(100).parse().unwrap(), || "1".repeat(100).parse().unwrap());
+            let packages = vec![Package { name, current: text(), candidate: text(), security: false }; 50];
+            let sent =
+                attach_updates_that_fit(report.clone(), Some(Updates { count: 50, packages, ..UNCHECKED }), true);
+            let listed = sent.usage.as_ref().unwrap().activity.as_ref().unwrap().listed_containers().len();
+            assert_eq!((sent.updates.as_ref().unwrap().packages.len(), listed), (50, containers));
         }
     }
 }

@@ -88,6 +88,13 @@ fn processor_use_is_between_two_readings() {
 }
 
 #[test]
+fn io_wait_is_a_share_of_all_ticks() {
+    let ticks = |idle: u32, waiting: u32| CpuTicks::parse(&format!("cpu  5 0 5 {idle} {waiting} 0 0 0")).unwrap();
+    let since_start = |idle, waiting| ticks(idle, waiting).waiting_permille_since(ticks(100, 10));
+    assert_eq!([since_start(175, 35), since_start(100, 10), since_start(200, 9)], [Some(250), None, None]);
+}
+
+#[test]
 fn numbers_are_in_bounds_or_absent() {
     for (text, want) in [
         ("0.42 0.38", Some(0.42)),

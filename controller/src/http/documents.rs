@@ -258,6 +258,9 @@ impl PageRequest {
                         Some(ServerHistory::new(days, usage(days).as_ref()))
                     }
                 };
+                let hour_ago = view.server_time.minus(Duration::from_hours(1));
+                let hour =
+                    history.is_none().then(|| parts.history.view(id, Some(hour_ago), ServerHistory::POINTS).ok());
                 let orders = parts.orders.list_matching(|_, head| head.nodes.contains(id));
                 let record =
                     ServerRecord { orders, outages: parts.history.outages(id), machine: parts.fleet.machine_facts(id) };
@@ -265,6 +268,7 @@ impl PageRequest {
                     &ServerPage::new(frame(view.node.hostname.as_str()), &facts)
                         .with_orders_outages_and_hardware(record)
                         .with_history(history)
+                        .with_hour_means(hour.flatten().as_ref())
                         .with_headlines(self.script_headlines(parts))
                         .with_stacks(parts.orders.stacks_of(id).as_slice())
                         .with_labels(parts.labels.for_node(id)),

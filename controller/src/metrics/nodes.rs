@@ -10,6 +10,7 @@ use lucia_people::api::alerts::findings::AlertFinding;
 use lucia_people::api::connector::NodeSnapshot;
 use lucia_people::api::updates::UpdatesLine;
 use lucia_proto::node::liveness::Liveness;
+use lucia_proto::node::usage::Activity;
 
 use crate::parts::{FleetReadings, ServerRow};
 
@@ -41,9 +42,27 @@ const DISK_AVAILABLE: Family = ("node_filesystem_available_bytes", "Space availa
 const INODES: Family = ("node_filesystem_inodes_usage_ratio", "Inodes in use, from 0 to 1.");
 const RECEIVED: Family = ("node_network_receive_bytes_per_second", "Traffic received between the last two heartbeats.");
 const SENT: Family = ("node_network_transmit_bytes_per_second", "Traffic sent between the last two heartbeats.");
+const SWAP: Family = ("node_swap_usage_ratio", "Swap in use, from 0 to 1.");
+const READ: Family = ("node_disk_read_bytes_per_second", "Read from all disks between the last two heartbeats.");
+const WRITTEN: Family = ("node_disk_written_bytes_per_second", "Written to all disks between the last two heartbeats.");
+const IO_WAIT: Family = ("node_cpu_iowait_ratio", "CPU time spent idle with I/O outstanding, from 0 to 1.");
+const PRESSURE: Family =
+    ("node_pressure_ratio", "Time in which at least one task waited for the resource, from 0 to 1.");
+const CONTAINERS: Family = ("node_containers_measured", "Running containers, including those that have no series.");
+const CONTAINER_CPU: Family = ("node_container_cpu_usage_cores", "CPU use of the container; 1 is one core.");
+const CONTAINER_MEMORY: Family = ("node_container_memory_bytes", "Memory of the container, without inactive cache.");
+
+/// The room for the series of all containers, so that they cannot make a scrape too large to send. Each node has an
+/// equal share of it.
+const CONTAINER_BYTES_MAX: usize = 8 << 20;
+/// The length of a container's two lines, without their labels.
+const CONTAINER_LINES_BYTES: usize = 100;
 
 pub(crate) fn render_node_metrics(FleetReadings { site_findings, nodes }: &FleetReadings) -> String {
     let mut gauges = Gauges::default();
+    let with_containers =
+        nodes.iter().filter_map(|(_, row)| activity(row)).filter(|it| !it.listed_containers().is_empty());
+    let room = CONTAINER_BYTES_MAX / with_containers.count().max(1);
     site_findings.iter().for_each(|finding| gauges.add_finding(SITE_FINDING, "", finding));
     for (node, row) in nodes.iter().filter(|(_, row)| !row.line.is_leaving_or_gone()) {
         let name = label("node", &node.hostname);
@@ -53,9 +72,16 @@ pub(crate) fn render_node_metrics(FleetReadings { site_findings, nodes }: &Fleet
         }
         if node.state == Liveness::Online && !row.line.usage_unknown {
             gauges.add_usage(&name, row);
+            if let Some(activity) = activity(row) {
+                gauges.add_activity(&name, activity, room);
+            }
         }
     }
     gauges.into_text()
+}
+
+fn activity(row: &ServerRow) -> Option<&Activity> {
+    row.usage.as_ref()?.activity.as_deref()
 }
 
 /// Returns `name="value",`, so that labels can be concatenated.
@@ -123,6 +149,7 @@ impl Gauges {
             self.add(GPU_TEMPERATURE, name, sample.gpu_temperature_celsius);
             self.add(MEMORY_SIZE, name, Some(sample.memory_total_bytes));
             self.add(MEMORY_AVAILABLE, name, Some(sample.memory_available_bytes));
+            self.add(SWAP, name, sample.swap_percent.map(ratio));
         }
         let Some(usage) = &row.usage else { return };
         for disk in usage.disks.iter() {
@@ -138,6 +165,24 @@ impl Gauges {
         }
     }
 
+    fn add_activity(&mut self, name: &str, activity: &Activity, mut container_bytes: usize) {
+        self.add(READ, name, activity.disk_read_per_second);
+        self.add(WRITTEN, name, activity.disk_written_per_second);
+        let [io_wait, pressures @ ..] = activity.waiting_permille().map(|permille| Some(permille? / 1000.0));
+        self.add(IO_WAIT, name, io_wait);
+        for (resource, ratio) in ["cpu", "memory", "io"].into_iter().zip(pressures) {
+            self.add(PRESSURE, &format!("{name}{}", label("resource", resource)), ratio);
+        }
+        self.add(CONTAINERS, name, activity.containers.as_ref().map(|containers| containers.count));
+        for container in activity.listed_containers() {
+            let labels = format!("{name}{}", label("container", container.name.as_str()));
+            let Some(left) = container_bytes.checked_sub(CONTAINER_LINES_BYTES + 2 * labels.len()) else { break };
+            container_bytes = left;
+            self.add(CONTAINER_CPU, &labels, container.cpu_millicores.map(|millicores| f64::from(millicores) / 1000.0));
+            self.add(CONTAINER_MEMORY, &labels, container.memory_bytes);
+        }
+    }
+
     /// Writing to a String cannot fail.
     fn into_text(self) -> String {
         let mut text = String::new();
@@ -148,5 +193,24 @@ impl Gauges {
             }
         }
         text
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn containers_of_a_node_stay_within_its_room() {
+        let container =
+            |nth: u32| json!({"name": format!("c{nth}"), "cpuMillicores": 99_999, "memoryBytes": 1_u64 << 40});
+        let activity = json!({"containers": {"count": 70, "first": (0..64).map(container).collect::<Vec<_>>()}});
+        let mut gauges = Gauges::default();
+        gauges.add_activity(&label("node", "a"), &serde_json::from_value(activity).unwrap(), 2000);
+        let text = gauges.into_text();
+        let bytes: usize = text.split_inclusive('\n').filter(|line| line.contains("container=")).map(str::len).sum();
+        assert!((1500..=2000).contains(&bytes) && text.contains(r#"measured{node="a"} 70"#), "{text}");
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use lucia_people::api::history::{HistoryPoint, HistoryView};
 use lucia_people::api::host_api::Sample;
-use lucia_people::text::usage_text::{HistorySeries, SERIES, UsageUnit};
+use lucia_people::text::usage_text::{CONTAINERS_CHARTED, ChartValues, SERIES, UsageUnit};
 use lucia_proto::base::limits::{HEARTBEAT_FRESH, SAMPLES_AGE_MAX};
 use lucia_proto::base::time::UnixTime;
 
@@ -21,7 +21,9 @@ const SPARK_SPAN: f64 = 14.0;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Chart {
-    pub(crate) name: &'static str,
+    /// Safe to display.
+    pub(crate) name: String,
+    pub(crate) is_of_container: bool,
     /// The newest value.
     pub(crate) now: String,
     /// When it was measured, for a node that has stopped reporting.
@@ -126,11 +128,18 @@ const MEASURES: &[Measure] = &[
         value_of: |sample| used_percent(Some(sample.memory_total_bytes), Some(sample.memory_available_bytes)),
     },
     Measure {
+        name: "Fullest disk",
+        unit: UsageUnit::Percent,
+        top: Some(100.0),
+        value_of: |sample| sample.fullest_disk_percent,
+    },
+    Measure {
         name: "Root disk",
         unit: UsageUnit::Percent,
         top: Some(100.0),
         value_of: |sample| used_percent(sample.storage_total_bytes, sample.storage_available_bytes),
     },
+    Measure { name: "Swap", unit: UsageUnit::Percent, top: Some(100.0), value_of: |sample| sample.swap_percent },
     Measure {
         name: "Temperature",
         unit: UsageUnit::Celsius,
@@ -190,9 +199,9 @@ fn chart_for_measure(measure: &Measure, earlier: &[HistoryPoint], samples: &[Sam
         *line = line.repeat(2);
     }
     let unit = match measure.unit {
-        UsageUnit::Percent => " %",
+        UsageUnit::Percent | UsageUnit::Share => " %",
         UsageUnit::Celsius => " °C",
-        UsageUnit::Load | UsageUnit::Rate => "",
+        UsageUnit::Load | UsageUnit::Rate | UsageUnit::Bytes => "",
     };
     let when = old.as_ref().map_or("now", |(_, ago)| ago.as_str());
     let words =
@@ -200,18 +209,38 @@ fn chart_for_measure(measure: &Measure, earlier: &[HistoryPoint], samples: &[Sam
     let in_words = |value: f64| measure.unit.format_value(value);
     let (values, range) = format_values_and_min_avg_max(&timed, now, in_words);
     let (now, value_ticks, seconds) = (in_words(last), [top, top / 2.0, 0.0].map(in_words), SAMPLES_AGE_MAX.as_secs());
-    Some(Chart { name: measure.name, now, old, value_ticks, words, lines, seconds, values, range })
+    Some(Chart {
+        name: measure.name.to_owned(),
+        is_of_container: false,
+        now,
+        old,
+        value_ticks,
+        words,
+        lines,
+        seconds,
+        values,
+        range,
+    })
 }
 
-/// A chart of each thing that was measured in the last `days`.
+/// A chart of each thing that was measured in the last `days`, with those of containers last.
 pub(super) fn history_charts(view: &HistoryView, days: u16) -> Vec<Chart> {
-    let chart = |&HistorySeries { name, unit, value: of }: &HistorySeries| {
-        let values: Vec<_> =
-            view.points.iter().filter_map(|point: &HistoryPoint| Some((point.at, of(point)?))).collect();
+    charts_of_means(view, u64::from(days) * 86_400)
+}
+
+/// The charts of the last hour for which samples have no values.
+pub(super) fn further_hour_charts(view: &HistoryView) -> Vec<Chart> {
+    let mut charts = charts_of_means(view, SAMPLES_AGE_MAX.as_secs());
+    charts.retain(|chart| MEASURES.iter().all(|measure| measure.name != chart.name));
+    charts
+}
+
+fn charts_of_means(view: &HistoryView, seconds: u64) -> Vec<Chart> {
+    let chart = |ChartValues { name, unit, values }, is_of_container| {
         let peak = values.iter().map(|(_, value)| *value).reduce(f64::max)?;
         let (top, last) = (unit.chart_max(peak).ceil(), unit.format_value(values.last()?.1));
         let point = |&(at, value): &(UnixTime, f64)| {
-            let age = view.server_time.since(at).as_secs_f64() / (f64::from(days) * 86_400.0);
+            let age = view.server_time.since(at).as_secs_f64() / Duration::from_secs(seconds).as_secs_f64();
             format!("{:.1},{:.1} ", WIDTH * (1.0 - age.min(1.0)), HEIGHT * (1.0 - (value / top).max(0.0)))
         };
         let stretches = values.chunk_by(|before, next| next.0.since(before.0).as_secs() <= view.step_seconds);
@@ -222,11 +251,13 @@ pub(super) fn history_charts(view: &HistoryView, days: u16) -> Vec<Chart> {
         let (values, range) =
             format_values_and_min_avg_max(&values, view.server_time, |value| unit.format_value(value));
         let (mean, range): (Vec<_>, _) = range.into_iter().partition(|(name, _)| *name == "avg");
-        let (now, seconds) = (format!("avg {}", mean.first()?.1), u64::from(days) * 86_400);
+        let now = format!("avg {}", mean.first()?.1);
         let value_ticks = [top, top / 2.0, 0.0].map(|value| unit.format_value(value));
-        Some(Chart { name, now, old: None, value_ticks, words, lines, seconds, values, range })
+        Some(Chart { name, is_of_container, now, old: None, value_ticks, words, lines, seconds, values, range })
     };
-    SERIES.iter().filter_map(chart).collect()
+    let of_node = ChartValues::for_node(view).into_iter().filter_map(|values| chart(values, false));
+    let of_containers = ChartValues::for_containers(view, CONTAINERS_CHARTED).into_iter();
+    of_node.chain(of_containers.filter_map(|values| chart(values, true))).collect()
 }
 
 #[expect(clippy::cast_precision_loss, reason = "seconds of an hour are drawn")]
@@ -251,6 +282,8 @@ mod tests {
             memory_available_bytes: 25,
             storage_total_bytes: None,
             storage_available_bytes: None,
+            fullest_disk_percent: None,
+            swap_percent: None,
         }
     }
 
@@ -268,7 +301,7 @@ mod tests {
         assert_eq!(recent_sample_charts(&[], &[], now), []);
         let samples = [sample(6400, Some(2.0)), sample(8200, None), sample(9100, Some(4.0)), sample(10_000, Some(1.0))];
         let drawn = recent_sample_charts(&[], &samples, now);
-        assert_eq!(drawn.iter().map(|chart| chart.name).collect::<Vec<_>>(), ["Load", "Memory"]);
+        assert_eq!(drawn.iter().map(|chart| chart.name.as_str()).collect::<Vec<_>>(), ["Load", "Memory"]);
         // A missing value or a missed heartbeat ends a line.
         assert_eq!(drawn[0].lines, ["0.0,30.0 0.0,30.0 ", "225.0,0.0 225.0,0.0 ", "300.0,45.0 300.0,45.0 "]);
         assert_eq!(drawn[0].newest_point(), Some("300.0,45.0"));

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use askama::Template;
 use lucia_people::api::agents::{AgentLine, Obstacle};
+use lucia_people::api::history::HistoryView;
 use lucia_people::api::host_api::{EventLine, NodeLine, NodeView, RenameStep};
 use lucia_people::api::labels::Labels;
 use lucia_people::api::owner_api::DraftLine;
@@ -23,7 +24,7 @@ use lucia_proto::files::journal::Instance;
 use lucia_proto::node::liveness::Liveness;
 use lucia_proto::orders::{Body, CloneDecision, Decision, DismissNode, OrderKind, ReleaseLapse, RemoveIdentity};
 
-use super::chart::{Chart, recent_sample_charts};
+use super::chart::{Chart, further_hour_charts, recent_sample_charts};
 use super::fixes::{FixButton, fix_button};
 use super::orders::{ScriptHeadlines, describe_action};
 use super::servers::{describe_hardware, state_label_and_tone};
@@ -204,13 +205,22 @@ impl<'a> ServerPage<'a> {
         Self { history, ..self }
     }
 
+    /// Adds the charts that only the means of the last hour have.
+    pub(crate) fn with_hour_means(mut self, hour: Option<&HistoryView>) -> Self {
+        self.charts.extend(hour.into_iter().flat_map(further_hour_charts));
+        self
+    }
+
     fn shown_days(&self) -> Option<u16> {
         self.history.as_ref().map(|history| history.days)
     }
 
-    fn first_and_other_charts(&self) -> (&[Chart], &[Chart]) {
+    /// Returns the charts that are always shown, the node's other charts, and those of its containers.
+    fn chart_groups(&self) -> (&[Chart], &[Chart], &[Chart]) {
         let charts = self.history.as_ref().map_or(&self.charts, |history| &history.charts);
-        charts.split_at_checked(OVERVIEW_CHARTS).unwrap_or((charts, &[]))
+        let (of_node, of_containers) = charts.split_at(charts.partition_point(|chart| !chart.is_of_container));
+        let (first, other) = of_node.split_at(OVERVIEW_CHARTS.min(of_node.len()));
+        (first, other, of_containers)
     }
 
     /// The main facts, each with the tab that has more.

@@ -60,16 +60,21 @@ impl UsageHistory {
         let after =
             after.map_or_else(|| now.saturating_sub(DAY), UnixTime::secs).max(self.retention_cutoff_secs()).min(now);
         let rows = lock(&self.rows);
-        let mut means = self
+        let (mut means, unwritten) = self
             .fleet
-            .with_unwritten_means(node, |means| means.all_means())
+            .with_unwritten_means(node, |means| (means.all_means(), means.all_named_means()))
             .ok_or_else(|| Refusal::unknown_node(node))?;
         means.extend(rows.read(node, after).map_err(Refusal::file_unreadable)?.means);
+        let mut named = rows.read_named(node, after).map_err(Refusal::file_unreadable)?;
         drop(rows);
+        named.merge(&unwritten, &(0..=u32::MAX));
         let from = (after / STEP + 1) * STEP;
         let step_seconds = (now / STEP - after / STEP).div_ceil(limit.max(1) as u64).max(1) * STEP;
         let points = downsample(&means, from..=now, step_seconds);
-        Ok(HistoryView { server_time, from: UnixTime::from_secs(from), step_seconds, keep_days, points })
+        let (disks, containers) = named.into_views(&(from..=now), step_seconds);
+        let (from, containers) =
+            (UnixTime::from_secs(from), Some(containers).filter(|containers| containers.count > 0));
+        Ok(HistoryView { server_time, from, step_seconds, keep_days, points, disks, containers })
     }
 
     /// The means of the last hour for which no samples are left, because those do not survive a restart.
@@ -119,8 +124,8 @@ impl UsageHistory {
     fn flush_means(&self, nodes: &[NodeId], now: Option<UnixTime>) {
         let mut rows = lock(&self.rows);
         let take_finished = |node: &NodeId| {
-            let (means, outages) = self.fleet.with_unwritten_means(node, |means| means.take_finished(now))?;
-            (self.keep_days > 0 && !means.is_empty()).then(|| NodeHistory { node: node.clone(), means, outages })
+            let (means, named, outages) = self.fleet.with_unwritten_means(node, |means| means.take_finished(now))?;
+            (self.keep_days > 0 && !means.is_empty()).then(|| NodeHistory { node: node.clone(), means, named, outages })
         };
         let additions: Vec<_> = nodes.iter().filter_map(take_finished).collect();
         self.count_and_log_failure(rows.append_and_trim(&additions, self.retention_cutoff_secs()));
@@ -137,7 +142,8 @@ impl UsageHistory {
         let gone: Vec<NodeId> = gone.take(DELETED_AT_ONCE).cloned().collect();
         for (node, successor) in gone.iter().filter_map(|node| Some((node, self.fleet.successor(node)?))) {
             // After a crash before the removal below, the successor has these means twice, which changes no average.
-            let history = NodeHistory { node: successor, ..rows.read(node, self.retention_cutoff_secs())? };
+            let named = rows.read_named(node, self.retention_cutoff_secs())?;
+            let history = NodeHistory { node: successor, named, ..rows.read(node, self.retention_cutoff_secs())? };
             if self.keep_days > 0 && journal.machine(&history.node).is_some() {
                 rows.append_and_trim(&[history], self.retention_cutoff_secs())?;
             }

@@ -1,5 +1,6 @@
 //! The table `history`: one row for each node and day, with the id `<node>/<days since 1970>`. It has a line for each
-//! five-minute mean, and lines `offline,FROM,UNTIL`. The table's other rows are those of `packages`.
+//! five-minute mean, and lines `offline,FROM,UNTIL`. The means of disks and containers are in rows with the id
+//! `<node>/named/<number>`. The table's other rows are those of `packages`.
 //!
 //! Nothing depends on a chart, so a damaged line is skipped and no row here can stop the start.
 
@@ -10,18 +11,22 @@ use lucia_daemon::failure::Failure;
 use lucia_proto::base::ids::NodeId;
 
 use super::database::Database;
+use super::means::named::{NAMED_ROW_MAX, NAMED_ROW_SECS, NamedMeans};
 use super::means::{Outage, UsageMean};
 use super::sql::{Table, Write};
 
 pub(crate) const DAY: u64 = 86_400;
-/// A day usually takes 20 KB. Restarts and clock changes repeat lines, and then the oldest are dropped.
-const ROW_MAX: usize = 32 * 1024;
+/// A day usually takes 30 KB. Restarts and clock changes repeat lines, and then the oldest are dropped.
+const ROW_MAX: usize = 40 * 1024;
 const NODE_ID_LENGTH: usize = 32;
+// Whatever a node reports, 30 days and the one that has begun take at most 5 MB.
+const _: () = assert!(31 * (ROW_MAX as u64 + DAY / NAMED_ROW_SECS * NAMED_ROW_MAX as u64) <= 5_000_000);
 
 /// Some of one node's history.
 pub(crate) struct NodeHistory {
     pub(crate) node: NodeId,
     pub(crate) means: Vec<UsageMean>,
+    pub(crate) named: NamedMeans,
     pub(crate) outages: Vec<Outage>,
 }
 
@@ -32,6 +37,7 @@ impl NodeHistory {
         Self {
             node,
             means: lines().filter_map(UsageMean::parse).collect(),
+            named: NamedMeans::default(),
             outages: lines().filter_map(Outage::parse).collect(),
         }
     }
@@ -50,6 +56,14 @@ impl NodeHistory {
 
 fn row_id(node: &NodeId, at_secs: u64) -> String {
     format!("{node}/{:07}", at_secs / DAY)
+}
+
+fn named_prefix(node: &NodeId) -> String {
+    format!("{node}/named/")
+}
+
+fn named_row_id(node: &NodeId, number: u64) -> String {
+    format!("{}{number:08}", named_prefix(node))
 }
 
 /// Returns the write that stores the newest lines that fit.
@@ -75,15 +89,31 @@ impl HistoryStore {
         Self { database, nodes: None }
     }
 
-    /// Reads a node's history from the day of the Unix time `from_secs` on.
+    /// Reads a node's history, without its disks and containers, from the day of the Unix time `from_secs` on.
     pub(crate) fn read(&self, node: &NodeId, from_secs: u64) -> Result<NodeHistory, Failure> {
         let day_before = from_secs.checked_sub(DAY).map(|at| row_id(node, at)).unwrap_or_default();
         let mut bytes = Vec::new();
-        self.database.reader().scan(Table::History, (&format!("{node}/"), &day_before), ROW_MAX, |rows| {
+        // The number of each day starts with a zero.
+        self.database.reader().scan(Table::History, (&format!("{node}/0"), &day_before), ROW_MAX, |rows| {
             rows.into_iter().for_each(|(_, lines)| bytes.extend(lines.into_iter().chain(*b"\n")));
             Ok::<_, Failure>(())
         })?;
         Ok(NodeHistory::parse(node.clone(), &bytes))
+    }
+
+    /// Reads the means of a node's disks and containers, from the row of the Unix time `from_secs` on.
+    pub(crate) fn read_named(&self, node: &NodeId, from_secs: u64) -> Result<NamedMeans, Failure> {
+        let before = (from_secs / NAMED_ROW_SECS).checked_sub(1).map(|number| named_row_id(node, number));
+        let (prefix, mut named) = (named_prefix(node), NamedMeans::default());
+        self.database.reader().scan(Table::History, (&prefix, &before.unwrap_or_default()), NAMED_ROW_MAX, |rows| {
+            for (id, row) in rows {
+                if let Some(number) = id.strip_prefix(&prefix).and_then(|number| number.parse().ok()) {
+                    named.read_row(number, &row);
+                }
+            }
+            Ok::<_, Failure>(())
+        })?;
+        Ok(named)
     }
 
     /// Adds to the history of several nodes in one commit, and deletes their days before the Unix time `cutoff_secs`.
@@ -96,10 +126,19 @@ impl HistoryStore {
                     // A new day has begun, so an old one may have expired.
                     let node = &addition.node;
                     writes.push(Write::DeleteRange(Table::History, format!("{node}/"), row_id(node, cutoff_secs)));
+                    let oldest = named_row_id(node, cutoff_secs / NAMED_ROW_SECS);
+                    writes.push(Write::DeleteRange(Table::History, named_prefix(node), oldest));
                 }
                 let mut stored = stored.unwrap_or_default();
                 stored.truncate(stored.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1));
                 writes.push(put_history_row(id, [stored, lines].concat()));
+            }
+            for number in addition.named.row_numbers() {
+                let (id, mut named) = (named_row_id(&addition.node, number.into()), NamedMeans::default());
+                let stored = self.database.reader().get(Table::History, &id, NAMED_ROW_MAX)?;
+                named.read_row(number, &stored.unwrap_or_default());
+                named.merge(&addition.named, &(number..=number));
+                writes.push(Write::Put(Table::History, id, named.to_row()));
             }
         }
         self.database.commit(writes)?;

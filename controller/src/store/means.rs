@@ -1,22 +1,39 @@
 //! Five-minute means of a node's usage: summed in memory as heartbeats arrive, and averaged again for charts.
 
+pub(crate) mod named;
+mod step;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::RangeInclusive;
 
 use lucia_people::api::history::HistoryPoint;
 use lucia_proto::base::time::UnixTime;
+use lucia_proto::node::agent::SWAP_PERCENT;
 use lucia_proto::node::heartbeat::HeartbeatFields;
-use lucia_proto::node::usage::InterfaceUsage;
+use lucia_proto::node::usage::{Activity, InterfaceUsage};
 
-/// Seconds that one mean covers.
-pub(crate) const STEP: u64 = 300;
+use self::named::NamedMeans;
+pub(crate) use self::step::STEP;
+use self::step::used_percent;
+
 /// The members of a [`HistoryPoint`] after its time, in that order.
-const SERIES: usize = 9;
+const SERIES: usize = 16;
+/// A line ends after this many if the others are unknown, as every line of version 0.4 does.
+const FIRST_SERIES: usize = 9;
 /// Means that wait for the disk: two hours. Beyond that the oldest is dropped.
 const UNWRITTEN_MAX: usize = 24;
 /// Bounds a line's length whatever a node reports.
 const VALUE_MAX: f32 = 1e12;
+
+pub(super) fn fullest_disk_percent(heartbeat: &HeartbeatFields) -> Option<f64> {
+    let disks = heartbeat.usage.as_ref()?.disks.iter();
+    disks.map(|disk| used_percent(disk.total_bytes, disk.available_bytes)).reduce(f64::max)
+}
+
+pub(super) fn swap_percent(heartbeat: &HeartbeatFields) -> Option<f64> {
+    heartbeat.extensions.get(SWAP_PERCENT)?.parse::<u8>().ok().filter(|percent| *percent <= 100).map(f64::from)
+}
 
 /// The means of one step. NaN stands for what was not measured.
 #[derive(Clone, Copy, Debug)]
@@ -28,24 +45,33 @@ pub(crate) struct UsageMean {
 impl UsageMean {
     #[expect(clippy::cast_possible_truncation, reason = "precise enough for a chart")]
     fn from_heartbeat(heartbeat: &HeartbeatFields, at_secs: u64) -> Self {
-        let used = |total: u64, available: u64| 100.0 * total.saturating_sub(available) as f64 / total as f64;
+        let activity = heartbeat.usage.as_ref().and_then(|usage| usage.activity.as_deref());
+        let waiting = activity.map(Activity::waiting_permille).unwrap_or_default();
+        let [io_wait, cpu_pressure, memory_pressure, io_pressure] = waiting.map(|permille| Some(permille? / 10.0));
         let disks = || heartbeat.usage.iter().flat_map(|usage| usage.disks.iter());
         let traffic = |rate: fn(&InterfaceUsage) -> u64| {
             heartbeat.usage.as_ref()?.network.iter().map(rate).reduce(u64::saturating_add).map(|sum| sum as f64)
         };
         let values = [
             heartbeat.cpu_percent,
-            Some(used(heartbeat.memory_total_bytes, heartbeat.memory_available_bytes)),
+            Some(used_percent(heartbeat.memory_total_bytes, heartbeat.memory_available_bytes)),
             heartbeat.load_average,
             heartbeat
                 .storage_total_bytes
                 .zip(heartbeat.storage_available_bytes)
-                .map(|(total, available)| used(total, available)),
-            disks().map(|disk| used(disk.total_bytes, disk.available_bytes)).reduce(f64::max),
+                .map(|(total, available)| used_percent(total, available)),
+            fullest_disk_percent(heartbeat),
             disks().filter_map(|disk| disk.inodes_percent).max().map(f64::from),
             traffic(|interface| interface.received_per_second),
             traffic(|interface| interface.sent_per_second),
             heartbeat.cpu_temperature_celsius,
+            swap_percent(heartbeat),
+            activity.and_then(|activity| activity.disk_read_per_second).map(|rate| rate as f64),
+            activity.and_then(|activity| activity.disk_written_per_second).map(|rate| rate as f64),
+            io_wait,
+            cpu_pressure,
+            memory_pressure,
+            io_pressure,
         ];
         Self { at: at_secs, values: values.map(|value| value.map_or(f32::NAN, |value| (value as f32).min(VALUE_MAX))) }
     }
@@ -54,10 +80,11 @@ impl UsageMean {
     pub(super) fn parse(line: &[u8]) -> Option<Self> {
         let mut fields = str::from_utf8(line).ok()?.strip_suffix('\n')?.split(',');
         let mut mean = Self { at: fields.next()?.parse().ok()?, values: [f32::NAN; SERIES] };
-        for value in &mut mean.values {
-            match fields.next()? {
-                "" => {}
-                text => *value = text.parse().ok().filter(|value: &f32| value.abs() <= 2.0 * VALUE_MAX)?,
+        for (index, value) in mean.values.iter_mut().enumerate() {
+            match fields.next() {
+                None => return (index == FIRST_SERIES).then_some(mean),
+                Some("") => {}
+                Some(text) => *value = text.parse().ok().filter(|value: &f32| value.abs() <= 2.0 * VALUE_MAX)?,
             }
         }
         fields.next().is_none().then_some(mean)
@@ -69,7 +96,8 @@ impl UsageMean {
     }
 
     fn to_history_point(self) -> HistoryPoint {
-        let [cpu, memory, load, storage, disk, inodes, received, sent, celsius] = self.rounded_values();
+        let [cpu, memory, load, storage, disk, inodes, received, sent, celsius, later @ ..] = self.rounded_values();
+        let [swap, read, written, io_wait, cpu_pressure, memory_pressure, io_pressure] = later;
         HistoryPoint {
             at: UnixTime::from_secs(self.at),
             cpu_percent: cpu,
@@ -81,6 +109,13 @@ impl UsageMean {
             received_per_second: received,
             sent_per_second: sent,
             cpu_temperature_celsius: celsius,
+            swap_percent: swap,
+            disk_read_per_second: read,
+            disk_written_per_second: written,
+            io_wait_percent: io_wait,
+            cpu_pressure_percent: cpu_pressure,
+            memory_pressure_percent: memory_pressure,
+            io_pressure_percent: io_pressure,
         }
     }
 }
@@ -88,7 +123,9 @@ impl UsageMean {
 impl fmt::Display for UsageMean {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.at)?;
-        for value in self.rounded_values() {
+        let values = self.rounded_values();
+        let count = if values.iter().skip(FIRST_SERIES).any(Option::is_some) { SERIES } else { FIRST_SERIES };
+        for value in values.into_iter().take(count) {
             f.write_str(",")?;
             value.map_or(Ok(()), |value| value.fmt(f))?;
         }
@@ -142,6 +179,7 @@ impl SeriesSums {
 pub(crate) struct UnwrittenMeans {
     closed: Vec<UsageMean>,
     open: Option<(u64, SeriesSums)>,
+    named: NamedMeans,
     pub(crate) outages: Vec<Outage>,
 }
 
@@ -150,6 +188,9 @@ impl UnwrittenMeans {
         self.close_finished_interval(Some(now));
         let (at, sums) = self.open.get_or_insert_with(|| (now.secs() / STEP * STEP, SeriesSums::default()));
         sums.accumulate(&UsageMean::from_heartbeat(heartbeat, *at));
+        if let Some(usage) = &heartbeat.usage {
+            self.named.add_usage(usage);
+        }
     }
 
     pub(crate) fn push_outage(&mut self, outage: Outage) {
@@ -165,14 +206,25 @@ impl UnwrittenMeans {
                 self.closed.remove(0);
             }
             self.closed.push(sums.into_mean(at));
+            self.named.close_step(at);
         }
     }
 
     /// Takes the means of every step but the one that `now` is in. Outages wait for a mean, to share its write.
-    pub(crate) fn take_finished(&mut self, now: Option<UnixTime>) -> (Vec<UsageMean>, Vec<Outage>) {
+    pub(crate) fn take_finished(&mut self, now: Option<UnixTime>) -> (Vec<UsageMean>, NamedMeans, Vec<Outage>) {
         self.close_finished_interval(now);
-        let outages = if self.closed.is_empty() { Vec::new() } else { std::mem::take(&mut self.outages) };
-        (std::mem::take(&mut self.closed), outages)
+        if self.closed.is_empty() {
+            return Default::default();
+        }
+        (std::mem::take(&mut self.closed), self.named.take_closed(), std::mem::take(&mut self.outages))
+    }
+
+    pub(crate) fn all_named_means(&self) -> NamedMeans {
+        let mut named = self.named.clone();
+        if let Some((at, _)) = self.open {
+            named.close_step(at);
+        }
+        named
     }
 
     pub(crate) fn all_means(&self) -> Vec<UsageMean> {
@@ -187,4 +239,20 @@ pub(crate) fn downsample(means: &[UsageMean], span: RangeInclusive<u64>, step_se
         steps.entry(mean.at - (mean.at - span.start()) % step_secs).or_default().accumulate(mean);
     }
     steps.into_iter().map(|(at, sums)| sums.into_mean(at).to_history_point()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn line_has_the_first_series_or_all() {
+        let rewritten = |line: &str| UsageMean::parse(line.as_bytes()).map(|mean| mean.to_string());
+        for line in ["300,1,2,3,4,5,6,7,8,9\n", "300,1,,,,,,,,,10,11,12,13,14,15,16.25\n", "300,,,,,,,,,,0,,,,,,\n"] {
+            assert_eq!(rewritten(line).as_deref(), Some(line));
+        }
+        for fields in (0..20).filter(|fields| ![FIRST_SERIES, SERIES].contains(fields)) {
+            assert_eq!(rewritten(&format!("300{}\n", ",1".repeat(fields))), None);
+        }
+    }
 }

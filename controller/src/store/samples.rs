@@ -1,4 +1,4 @@
-//! The numbers of a node's last hour of heartbeats, in memory only: at most 180 samples of 32 bytes.
+//! The numbers of a node's last hour of heartbeats, in memory only: at most 180 samples of 36 bytes.
 //!
 //! Sizes are stored to one part in sixteen million, which is enough for a chart. The record has the last heartbeat
 //! exactly.
@@ -9,6 +9,8 @@ use lucia_people::api::host_api::Sample;
 use lucia_proto::base::limits::{SAMPLES_AGE_MAX, SAMPLES_MAX};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::heartbeat::HeartbeatFields;
+
+use super::means::{fullest_disk_percent, swap_percent};
 
 /// The buffer grows by this many samples at a time: a quarter of an hour.
 const STEP: usize = 30;
@@ -33,6 +35,8 @@ struct PackedSample {
     celsius: i16,
     gpu: u16,
     gpu_celsius: i16,
+    fullest_disk: u16,
+    swap: u16,
 }
 
 impl PackedSample {
@@ -52,6 +56,8 @@ impl PackedSample {
             memory_available_bytes: unpack_size(self.memory_available).unwrap_or(0),
             storage_total_bytes: unpack_size(self.storage_total),
             storage_available_bytes: unpack_size(self.storage_available),
+            fullest_disk_percent: unpack_hundredths(self.fullest_disk, u16::MAX),
+            swap_percent: unpack_hundredths(self.swap, u16::MAX),
         }
     }
 }
@@ -81,6 +87,8 @@ impl Samples {
             celsius: pack_hundredths(heartbeat.cpu_temperature_celsius, i16::MAX),
             gpu: pack_hundredths(heartbeat.gpu_percent, u16::MAX),
             gpu_celsius: pack_hundredths(heartbeat.gpu_temperature_celsius, i16::MAX),
+            fullest_disk: pack_hundredths(fullest_disk_percent(heartbeat), u16::MAX),
+            swap: pack_hundredths(swap_percent(heartbeat), u16::MAX),
         });
     }
 
@@ -162,7 +170,7 @@ mod tests {
         let end = start.plus(Duration::from_secs(3990));
         assert_eq!(samples.last_hour(end).len(), SAMPLES_MAX);
         assert!(samples.0.capacity() <= SAMPLES_MAX + STEP);
-        assert!(size_of::<PackedSample>() <= 32);
+        assert!(size_of::<PackedSample>() <= 36);
         samples.add_heartbeat(&fields(None), end.plus(Duration::from_secs(3601)));
         assert_eq!(samples.0.len(), 1);
         assert!(samples.last_hour(end.plus(Duration::from_secs(9000))).is_empty());

@@ -13,7 +13,7 @@ use crate::node::feature::{FeatureName, Features};
 use crate::node::logs::LOG_SEARCH;
 use crate::node::queries::{QueryKind, WHOLE_OUTPUT};
 use crate::node::requests::REQUESTS;
-use crate::node::usage::DETAILS;
+use crate::node::usage::{ACTIVITY, DETAILS};
 use crate::orders::status::STATES;
 use crate::orders::{Actor, OrderId, OrderKind};
 use crate::owners::policy::{OrderPolicy, Rule};
@@ -115,6 +115,7 @@ pub fn supported_features() -> Features {
         LABELS,
         WITHDRAWAL,
         FAULTS,
+        ACTIVITY,
         LOG_SEARCH,
         WHOLE_OUTPUT,
         crate::owners::rules::RULES,

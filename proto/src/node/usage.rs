@@ -1,13 +1,19 @@
-//! Disks and network interfaces, as optional members of the heartbeat.
+//! Disks, network interfaces and what uses the machine, as optional members of the heartbeat.
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::bounded::{List, Text};
+use crate::base::bounded::{Counted, List, Text};
 use crate::node::faults::Faults;
 
 /// The feature of an agent that can send the heartbeat's `usage` and `updates.detail`. It sends them only while the last
 /// reply's `extensions` had a member of this name.
 pub const DETAILS: &str = "details";
+
+/// The feature of an agent that can send the heartbeat's `usage.activity`. It sends it only while the last reply's
+/// `extensions` had a member of this name.
+pub const ACTIVITY: &str = "activity";
+/// The most containers that a heartbeat lists.
+pub const CONTAINERS_LISTED_MAX: usize = 64;
 
 /// Where a file system is mounted.
 pub type MountPoint = Text<1, 128>;
@@ -35,6 +41,45 @@ pub struct UsageDetail {
     pub network: List<InterfaceUsage, 8>,
     /// What does not work; see [`FAULTS`](super::faults::FAULTS).
     pub faults: Option<Faults>,
+    /// Disk I/O, waiting and containers. People get these from the history and the metrics instead.
+    #[cfg_attr(feature = "test-support", schemars(skip))]
+    pub activity: Option<Box<Activity>>,
+}
+
+/// What has happened on a node since its previous reading. A figure that is absent is unknown.
+#[serde_with::skip_serializing_none]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct Activity {
+    /// Bytes read from its physical disks each second.
+    pub disk_read_per_second: Option<u64>,
+    /// Bytes written to them each second.
+    pub disk_written_per_second: Option<u64>,
+    /// Thousandths of the processors' time that they were idle with I/O outstanding.
+    pub io_wait_permille: Option<u16>,
+    /// Thousandths of the time in which at least one task waited for a processor.
+    pub cpu_pressure_permille: Option<u16>,
+    /// The same for memory.
+    pub memory_pressure_permille: Option<u16>,
+    /// The same for I/O.
+    pub io_pressure_permille: Option<u16>,
+    /// CPU and memory of the running containers. Absent without Docker, or if the policy forbids the ask `containers`.
+    pub containers: Option<Counted<Consumer, CONTAINERS_LISTED_MAX>>,
+}
+
+impl Activity {
+    /// Returns I/O wait, and the pressure on CPU, memory and I/O. More than the whole time counts as unknown.
+    #[must_use]
+    pub fn waiting_permille(&self) -> [Option<f64>; 4] {
+        [self.io_wait_permille, self.cpu_pressure_permille, self.memory_pressure_permille, self.io_pressure_permille]
+            .map(|permille| permille.filter(|permille| *permille <= 1000).map(f64::from))
+    }
+
+    /// Returns the containers that it lists.
+    #[must_use]
+    pub fn listed_containers(&self) -> &[Consumer] {
+        self.containers.as_ref().map(|containers| &*containers.first).unwrap_or_default()
+    }
 }
 
 /// One file system.

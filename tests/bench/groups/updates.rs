@@ -26,6 +26,7 @@ use crate::fleet::{Driver, Fleet, Layout};
 use crate::size::Size;
 
 const NODES: u32 = 300;
+const CONTAINERS: usize = 50;
 /// With 5,000 nodes, each is written every 2,500 s, which gives this many means after this many heartbeats.
 const MEANS: u32 = 8;
 const BEATS: f64 = 2500.0 / 30.0;
@@ -42,10 +43,12 @@ const FIRST_LINE: &str = "const done = arguments[arguments.length - 1], log = do
 
 pub(crate) fn measure(bin: &Path, size: Size, figures: &mut Figures) -> Result<(), Failure> {
     let driver = Driver::generated(bin, size.count(NODES), Layout::WithPage)?;
-    let round = |packages| driver.drive(move |runtime, fleet| runtime.block_on(heartbeat_cpu_seconds(fleet, packages)));
+    let round = |packages, containers| {
+        driver.drive(move |runtime, fleet| runtime.block_on(heartbeat_cpu_seconds(fleet, packages, containers)))
+    };
     // The first heartbeat builds the chain.
-    round(0)?;
-    let (plain, long) = (round(0)?, round(50)?);
+    round(0, 0)?;
+    let (plain, busy, long) = (round(0, 0)?, round(0, CONTAINERS)?, round(50, 0)?);
     match lucia_browser::check_installed() {
         Ok(()) => {
             let (bytes, first_line) =
@@ -61,21 +64,23 @@ pub(crate) fn measure(bin: &Path, size: Size, figures: &mut Figures) -> Result<(
         Err(missing) => figures.skip("the page", missing),
     }
     let [append, bytes] = driver.drive(|_, fleet| measure_history(fleet))?;
-    let share = append / BEATS / plain;
+    let share = append / BEATS / busy;
     figures.add(
         "history of 5,000 nodes, as a share of their heartbeats' CPU time",
         share * 100.0,
         "%",
         Goal::AtMost(5.0),
     );
-    figures.add("history of one node on disk, at its largest", bytes / 1e6, "MB", Goal::AtMost(2.0));
-    figures.add("history of 5,000 nodes on disk, extrapolated", bytes * 5000.0 / 1e9, "GB", Goal::AtMost(12.0));
-    let [append, plain, long] = [append, plain, long].map(|seconds| seconds * 1e6);
-    figures.note(&format!("append {append:.0} us; heartbeat {plain:.0} us, with 50 packages {long:.0} us"));
+    figures.add("history of one node with 50 containers on disk", bytes / 1e6, "MB", Goal::AtMost(5.0));
+    figures.add("history of 5,000 such nodes on disk, extrapolated", bytes * 5000.0 / 1e9, "GB", Goal::AtMost(25.0));
+    let [append, plain, busy, long] = [append, plain, busy, long].map(|seconds| seconds * 1e6);
+    figures.note(&format!(
+        "append {append:.0} us; heartbeat {plain:.0} us, with 50 packages {long:.0} us, with 50 containers {busy:.0} us"
+    ));
     Ok(())
 }
 
-fn build_heartbeat(node: &SimNode, count: usize) -> Result<Heartbeat, Failure> {
+fn build_heartbeat(node: &SimNode, count: usize, containers: usize) -> Result<Heartbeat, Failure> {
     let package =
         json!({"name": "libsystemd-shared", "current": "257.7-1", "candidate": "257.8-1~deb13u2", "security": true});
     let updates = from_value(json!({
@@ -83,7 +88,13 @@ fn build_heartbeat(node: &SimNode, count: usize) -> Result<Heartbeat, Failure> {
         "packages": vec![package; count], "restartRequired": true,
         "detail": {"keptBack": {"count": 1, "first": []}, "otherUpgraders": ["unattended-upgrades"]},
     }))?;
+    let container = |nth| json!({"name": format!("a-stack-name-its-service-{nth}"), "cpuMillicores": 123, "memoryBytes": 123_456_789});
     let usage = from_value(json!({
+        "activity": {
+            "diskReadPerSecond": 12_345_678, "diskWrittenPerSecond": 87_654_321, "ioWaitPermille": 123,
+            "cpuPressurePermille": 123, "memoryPressurePermille": 123, "ioPressurePermille": 123,
+            "containers": {"count": containers, "first": (0..containers).map(container).collect::<Vec<_>>()},
+        },
         "disks": [{"mount": "/", "totalBytes": 700_000_000, "availableBytes": 300_000_000, "inodesPercent": 12}],
         "network": [{"name": "eth0", "receivedPerSecond": 12_345_678, "sentPerSecond": 87_654_321}],
     }))?;
@@ -91,13 +102,13 @@ fn build_heartbeat(node: &SimNode, count: usize) -> Result<Heartbeat, Failure> {
 }
 
 /// The controller's CPU seconds for one heartbeat.
-async fn heartbeat_cpu_seconds(fleet: &mut Fleet, packages: usize) -> Result<f64, Failure> {
+async fn heartbeat_cpu_seconds(fleet: &mut Fleet, packages: usize, containers: usize) -> Result<f64, Failure> {
     let before = cost::process_time(fleet.controller.pid())?;
     for node in &mut fleet.nodes {
         if node.is_disconnected() {
             node.reconnect().await?;
         }
-        let proof = node.sign(&build_heartbeat(node, packages)?, Endpoint::NodeChallenge).await?;
+        let proof = node.sign(&build_heartbeat(node, packages, containers)?, Endpoint::NodeChallenge).await?;
         let status = node.node_call(Endpoint::Heartbeat, proof).await?.status;
         if !status.is_success() {
             return Err(format!("a heartbeat was answered with {status}").into());
@@ -163,7 +174,7 @@ fn measure_history(fleet: &mut Fleet) -> Result<[f64; 2], Failure> {
         for _ in 0..means {
             for node in nodes {
                 let challenge = parts.challenges.issue(&Scope::Node(node.id.clone()), from).into_challenge();
-                let proof = Proof::sign(&build_heartbeat(node, 0)?, &challenge, &node.key)?;
+                let proof = Proof::sign(&build_heartbeat(node, 0, CONTAINERS)?, &challenge, &node.key)?;
                 let certificate_pem = node.certificate_pem.clone().ok_or("no certificate")?;
                 parts.handle_heartbeat(&node.id, &NodeCall { certificate_pem, proof }, from)?;
             }
@@ -177,8 +188,11 @@ fn measure_history(fleet: &mut Fleet) -> Result<[f64; 2], Failure> {
     round(&fleet.nodes, 1)?;
     let rows = lucia_tests::database::rows(&config.state_dir, "history")?;
     let line = rows.values().find_map(|row| row.split_inclusive('\n').next()).ok_or("means are missing")?;
-    let update = "UPDATE history SET body = CAST(?1 AS BLOB)";
+    // A row of disks and containers has its full size from the start, and a day has six.
+    let (_, named) = rows.iter().find(|(id, _)| id.contains("/named/")).ok_or("containers are missing")?;
+    let update = "UPDATE history SET body = CAST(?1 AS BLOB) WHERE id NOT LIKE '%/named/%'";
     lucia_tests::database::open(&config.state_dir)?.execute(update, [line.repeat(288 - MEANS as usize)])?;
     // SQLite stores a row in pages of 4 KiB.
-    Ok([round(&fleet.nodes, MEANS)?, DAYS * (288 * line.len()).next_multiple_of(4096) as f64])
+    let day = (288 * line.len()).next_multiple_of(4096) + 6 * named.len().next_multiple_of(4096);
+    Ok([round(&fleet.nodes, MEANS)?, DAYS * day as f64])
 }

@@ -57,6 +57,7 @@ pub(super) fn last_hour_charts(view: &NodeView, screen: Screen) -> String {
         &|sample| used(sample.storage_total_bytes?, sample.storage_available_bytes?),
         |point| point.storage_percent,
     );
+    measure("fullest", " %", true, &|sample| sample.fullest_disk_percent, |point| point.fullest_disk_percent);
     measure("temperature", " °C", false, &|sample| sample.cpu_temperature_celsius, |point| {
         point.cpu_temperature_celsius
     });

@@ -78,7 +78,7 @@ pub(super) fn member_bound(type_name: &str, key: &str) -> Option<Value> {
             json!({"maxLength": ORDER_BODY_MAX, "pattern": format!("^({group}( {group})*)?$")})
         }
         ("UpdatesLine", "otherUpgraders") => items(4),
-        ("HistoryView", "points") => items(lucia_people::api::history::POINTS_MAX),
+        ("HistoryView" | "DiskHistory" | "ContainerHistory", "points") => items(lucia_people::api::history::POINTS_MAX),
         ("RolloutView", "waves") => items(lucia_people::api::waves::ROLLOUT_NODES_MAX),
         ("RolloutDrafts", "waveOfNode") => json!({
             "maxItems": lucia_people::api::waves::ROLLOUT_ORDERS_MAX,

@@ -199,7 +199,8 @@ fn fleet_views() -> Vec<Sample> {
     });
     let sample = json!({
         "at": AT, "loadAverage": 0.5, "cpuPercent": 1.5, "cpuTemperatureCelsius": 40.5, "gpuPercent": 1.5,
-        "gpuTemperatureCelsius": 40.5, "memoryTotalBytes": 2, "memoryAvailableBytes": 1, "storageTotalBytes": 2,
+        "gpuTemperatureCelsius": 40.5, "memoryTotalBytes": 2, "memoryAvailableBytes": 1, "fullestDiskPercent": 0.5, "swapPercent": 0.5,
+        "storageTotalBytes": 2,
         "storageAvailableBytes": 1,
     });
     vec![
@@ -546,6 +547,8 @@ fn history_point() -> Value {
     json!({
         "at": AT, "cpuPercent": 0.5, "memoryPercent": 0.5, "loadAverage": 0.5, "storagePercent": 0.5, "inodesPercent": 0.5,
         "fullestDiskPercent": 0.5, "receivedPerSecond": 0.5, "sentPerSecond": 0.5, "cpuTemperatureCelsius": 0.5,
+        "swapPercent": 0.5, "diskReadPerSecond": 0.5, "diskWrittenPerSecond": 0.5, "ioWaitPercent": 0.5,
+        "cpuPressurePercent": 0.5, "memoryPressurePercent": 0.5, "ioPressurePercent": 0.5,
     })
 }
 
@@ -563,7 +566,11 @@ fn maintenance() -> Vec<Sample> {
         Sample::new::<UpdatesView>("UpdatesView", json!({"serverTime": AT, "nodes": [line]})),
         Sample::new::<HistoryView>(
             "HistoryView",
-            json!({"serverTime": AT, "from": AT, "stepSeconds": 300, "keepDays": 30, "points": [history_point()]}),
+            json!({
+                "serverTime": AT, "from": AT, "stepSeconds": 300, "keepDays": 30, "points": [history_point()],
+                "disks": [{"mount": "/", "points": [{"at": AT, "usedPercent": 0.5}]}],
+                "containers": list_of_one(json!({"name": "a", "points": [{"at": AT, "cpuPercent": 0.5, "memoryBytes": 1}]})),
+            }),
         ),
         Sample::new::<RolloutDrafts>(
             "RolloutDrafts",

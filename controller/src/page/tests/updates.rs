@@ -35,7 +35,11 @@ fn render_updates(frame: &PageContext, reports: &[Option<&Updates>]) -> String {
 fn history() -> HistoryView {
     let points =
         [20, 19, 10].map(|days| json!({"at": time(NOW - days * 86_400), "cpuPercent": 50, "sentPerSecond": 2048}));
-    let view = json!({"serverTime": time(NOW), "from": time(NOW - 30 * 86_400), "stepSeconds": 86_400, "keepDays": 30, "points": points});
+    let disks = json!([{"mount": HOSTILE, "points": [{"at": time(NOW - 10 * 86_400), "usedPercent": 75}]}]);
+    let view = json!({
+        "serverTime": time(NOW), "from": time(NOW - 30 * 86_400), "stepSeconds": 86_400, "keepDays": 30, "points": points,
+        "disks": disks,
+    });
     from_json(&view.to_string())
 }
 
@@ -79,6 +83,26 @@ fn viewers_see_updates_and_usage_but_cannot_query() {
     let owners = documents(&frame(""));
     assert!(!owners[2].1.contains("container"), "this node has no engine");
     expect_test::expect_file!["snapshots/updates.txt"].assert_eq(&snapshot::join_states(&owners));
+}
+
+#[test]
+fn hour_gains_the_charts_of_means_and_of_ten_containers() {
+    let at = time(NOW - 300);
+    let container =
+        |nth: u32| json!({"name": format!("<b>{nth}"), "points": [{"at": at, "cpuPercent": 250, "memoryBytes": 2048}]});
+    let hour = json!({
+        "serverTime": time(NOW), "from": time(NOW - 3600), "stepSeconds": 300, "keepDays": 30,
+        "points": [{"at": at, "memoryPercent": 50, "ioPressurePercent": 2.5}],
+        "containers": {"count": 11, "first": (0..11).map(container).collect::<Vec<_>>()},
+    });
+    let (view, hour) = (node_view(), from_json(&hour.to_string()));
+    let why = Diagnosis::from_view(&view, &[]);
+    let facts = ServerFacts { view: &view, why: &why, events: &[], certificate: None, agent: None };
+    let text = render(&ServerPage::new(frame(""), &facts).with_hour_means(Some(&hour))).unwrap();
+    let (of_node, of_containers) = text.split_once(r#"data-key="containers""#).unwrap();
+    assert!(of_node.contains(r#"data-values="300 2.5 %""#) && !of_node.contains(r#"data-values="300 50 %""#));
+    assert_eq!(of_containers.matches(r#"data-values="300 250.0 %""#).count(), 10);
+    assert!(!text.contains("<b>"));
 }
 
 #[test]

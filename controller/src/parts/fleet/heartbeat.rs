@@ -16,7 +16,7 @@ use lucia_proto::node::heartbeat::{Heartbeat, HeartbeatFields, HeartbeatReply};
 use lucia_proto::node::packages::INSTALLED_PACKAGES;
 use lucia_proto::node::report::{NodeCall, Purpose};
 use lucia_proto::node::requests::REQUESTS;
-use lucia_proto::node::usage::{DETAILS, DiskUsage, UsageDetail};
+use lucia_proto::node::usage::{ACTIVITY, DETAILS, DiskUsage, UsageDetail};
 use lucia_proto::orders::exchange::OrdersReport;
 use lucia_proto::orders::status::STATES;
 
@@ -131,8 +131,8 @@ impl Fleet {
         }
         if caller != CallerKind::Refused && [EXTENSIONS, DETAILS].iter().all(|name| heartbeat.features.has(name)) {
             extensions = extensions.with(DETAILS, "1");
-            if heartbeat.features.has(FAULTS) {
-                extensions = extensions.with(FAULTS, "1");
+            for part in [FAULTS, ACTIVITY].into_iter().filter(|part| heartbeat.features.has(part)) {
+                extensions = extensions.with(part, "1");
             }
         }
         if allowed == AllowedCalls::Withdrawing && heartbeat.features.has(EXTENSIONS) {

@@ -174,7 +174,8 @@ impl Fleet {
                 renames: recent_renames(&journal, id),
                 orders: None,
                 updates: state.package_updates().cloned(),
-                usage: heartbeat.and_then(|heartbeat| heartbeat.usage.clone()),
+                // An older luciactl refuses a member that it does not know here.
+                usage: heartbeat.and_then(|beat| Some(UsageDetail { activity: None, ..beat.usage.clone()? })),
                 runtime: heartbeat.and_then(RuntimeView::from_heartbeat),
                 has_engine: heartbeat
                     .and_then(|heartbeat| heartbeat.runtime.as_ref())

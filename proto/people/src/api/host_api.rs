@@ -526,6 +526,10 @@ pub struct Sample {
     pub storage_total_bytes: Option<u64>,
     /// Free space on the root file system in bytes.
     pub storage_available_bytes: Option<u64>,
+    /// Use of the fullest file system, 0 to 100.
+    pub fullest_disk_percent: Option<f64>,
+    /// Swap in use, 0 to 100.
+    pub swap_percent: Option<f64>,
 }
 
 /// Response of `GET /api/host/events`.

@@ -1,9 +1,10 @@
 //! Text for a node's usage, shared by the page and `luciactl`.
 
 use lucia_proto::base::text::{escape, format_bytes};
+use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::usage::{MORE_DISKS, UsageDetail};
 
-use crate::api::history::HistoryPoint;
+use crate::api::history::{HistoryPoint, HistoryView};
 use crate::api::host_api::NodeLine;
 use crate::api::labels::LabelKey;
 use crate::diagnosis::disks::{ignore_label, is_ignored, percent_used};
@@ -13,6 +14,10 @@ use crate::diagnosis::disks::{ignore_label, is_ignored, percent_used};
 pub enum UsageUnit {
     /// 0 to 100.
     Percent,
+    /// A percentage that matters while it is small, or that can exceed 100.
+    Share,
+    /// Bytes.
+    Bytes,
     /// Load average.
     Load,
     /// Bytes per second.
@@ -29,6 +34,8 @@ impl UsageUnit {
         match self {
             // Rounds up, as df does. The margin absorbs the error of stored values.
             Self::Percent => format!("{} %", (value - 0.001).ceil() as u64),
+            Self::Share => format!("{value:.1} %"),
+            Self::Bytes => format_bytes(value as u64),
             Self::Load => format!("{value:.1}"),
             Self::Rate => format!("{}/s", format_bytes(value as u64)),
             Self::Celsius => format!("{value:.0} °C"),
@@ -38,7 +45,11 @@ impl UsageUnit {
     /// Returns the upper bound of a chart with this peak.
     #[must_use]
     pub fn chart_max(self, peak: f64) -> f64 {
-        peak.max(if matches!(self, Self::Percent | Self::Celsius) { 100.0 } else { 1.0 })
+        peak.max(match self {
+            Self::Percent | Self::Celsius => 100.0,
+            Self::Share => 10.0,
+            Self::Load | Self::Rate | Self::Bytes => 1.0,
+        })
     }
 }
 
@@ -54,17 +65,78 @@ pub struct HistorySeries {
 }
 
 /// The charts of a node's history.
-pub const SERIES: [HistorySeries; 9] = [
+pub const SERIES: [HistorySeries; 16] = [
     HistorySeries { name: "CPU", unit: UsageUnit::Percent, value: |point| point.cpu_percent },
     HistorySeries { name: "Load", unit: UsageUnit::Load, value: |point| point.load_average },
     HistorySeries { name: "Memory", unit: UsageUnit::Percent, value: |point| point.memory_percent },
-    HistorySeries { name: "Root disk", unit: UsageUnit::Percent, value: |point| point.storage_percent },
     HistorySeries { name: "Fullest disk", unit: UsageUnit::Percent, value: |point| point.fullest_disk_percent },
+    HistorySeries { name: "Root disk", unit: UsageUnit::Percent, value: |point| point.storage_percent },
     HistorySeries { name: "Inodes", unit: UsageUnit::Percent, value: |point| point.inodes_percent },
+    HistorySeries { name: "Swap", unit: UsageUnit::Percent, value: |point| point.swap_percent },
+    HistorySeries { name: "Disk read", unit: UsageUnit::Rate, value: |point| point.disk_read_per_second },
+    HistorySeries { name: "Disk written", unit: UsageUnit::Rate, value: |point| point.disk_written_per_second },
+    HistorySeries { name: "I/O wait", unit: UsageUnit::Share, value: |point| point.io_wait_percent },
+    HistorySeries { name: "CPU pressure", unit: UsageUnit::Share, value: |point| point.cpu_pressure_percent },
+    HistorySeries { name: "Memory pressure", unit: UsageUnit::Share, value: |point| point.memory_pressure_percent },
+    HistorySeries { name: "I/O pressure", unit: UsageUnit::Share, value: |point| point.io_pressure_percent },
     HistorySeries { name: "Received", unit: UsageUnit::Rate, value: |point| point.received_per_second },
     HistorySeries { name: "Sent", unit: UsageUnit::Rate, value: |point| point.sent_per_second },
     HistorySeries { name: "Temperature", unit: UsageUnit::Celsius, value: |point| point.cpu_temperature_celsius },
 ];
+
+/// The containers that are charted unless someone asks for all.
+pub const CONTAINERS_CHARTED: usize = 10;
+
+/// The values of one chart.
+#[derive(Clone, Debug, PartialEq)]
+pub struct ChartValues {
+    /// Its title. Safe to display.
+    pub name: String,
+    /// The unit of its values.
+    pub unit: UsageUnit,
+    /// Oldest first, and at least one. A step whose value is unknown has none.
+    pub values: Vec<(UnixTime, f64)>,
+}
+
+impl ChartValues {
+    fn new(name: String, unit: UsageUnit, values: impl Iterator<Item = (UnixTime, Option<f64>)>) -> Option<Self> {
+        let values: Vec<_> = values.filter_map(|(at, value)| Some((at, value?))).collect();
+        (!values.is_empty()).then_some(Self { name, unit, values })
+    }
+
+    /// Returns a chart for each of [`SERIES`] that was measured, and for each disk but the root, which is among those.
+    #[must_use]
+    pub fn for_node(view: &HistoryView) -> Vec<Self> {
+        let fixed = SERIES.iter().filter_map(|series| {
+            let values = view.points.iter().map(|point| (point.at, (series.value)(point)));
+            Self::new(series.name.to_owned(), series.unit, values)
+        });
+        let disks = view.disks.iter().filter(|disk| disk.mount.as_str() != "/").filter_map(|disk| {
+            let values = disk.points.iter().map(|point| (point.at, Some(point.used_percent)));
+            Self::new(format!("Disk at {}", escape(disk.mount.as_str())), UsageUnit::Percent, values)
+        });
+        fixed.chain(disks).collect()
+    }
+
+    /// Returns charts of the CPU and the memory of the `count` busiest containers.
+    #[must_use]
+    pub fn for_containers(view: &HistoryView, count: usize) -> Vec<Self> {
+        let containers = view.containers.iter().flat_map(|containers| containers.first.iter()).take(count);
+        let charts = containers.flat_map(|container| {
+            let (name, points) = (escape(container.name.as_str()), || container.points.iter());
+            let memory = points().map(|point| (point.at, point.memory_bytes.map(|bytes| bytes as f64)));
+            [
+                Self::new(
+                    format!("{name}: CPU"),
+                    UsageUnit::Share,
+                    points().map(|point| (point.at, point.cpu_percent)),
+                ),
+                Self::new(format!("{name}: memory"), UsageUnit::Bytes, memory),
+            ]
+        });
+        charts.flatten().collect()
+    }
+}
 
 /// One mount of a node. Safe to display.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -10,7 +10,7 @@ use lucia_people::diagnosis::Diagnosis;
 use lucia_proto::base::ids::RequestId;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::queries::QueryKind;
-use lucia_proto::node::usage::DETAILS;
+use lucia_proto::node::usage::{ACTIVITY, DETAILS};
 use serde_json::{Value, json as value};
 
 use super::*;
@@ -32,6 +32,12 @@ impl JobFixture {
 
     fn report_cpu(&self, percent: u8) {
         self.report_usage(&self.node, &format!(r#""cpuPercent":{percent},"cpuTemperatureCelsius":-0.001"#));
+    }
+
+    fn report_activity(&self, activity: &Value) {
+        let usage = USAGE.replace(r#""network""#, &format!(r#""activity":{activity},"network""#));
+        let more = format!(r#","startId":"{}",{usage},"extensions":{{"swap.percent":"25"}}"#, start(1));
+        send_heartbeat(&self.world, &self.node, &up_to_date_report(&self.fleet), &more);
     }
 
     fn history_points(&self, limit: usize) -> Vec<HistoryPoint> {
@@ -182,6 +188,63 @@ fn history_survives_restart_and_is_deleted_with_node() {
 }
 
 #[test]
+fn history_has_activity_from_when_it_was_first_reported() {
+    let mut story = JobFixture::with("[history]\nkeep-days = 1");
+    assert!(story.beat_as(&story.node, 1, &up_to_date_report(&story.fleet)).extensions.get(ACTIVITY).is_some());
+    story.world.advance(600);
+    for (millicores, megabytes) in [(1000, 100), (2000, 200)] {
+        let web = value!({"name": "web", "cpuMillicores": millicores, "memoryBytes": megabytes << 20});
+        story.report_activity(&value!({
+            "diskReadPerSecond": 1, "diskWrittenPerSecond": 2, "ioWaitPermille": 30, "cpuPressurePermille": 40,
+            "memoryPressurePermille": 50, "ioPressurePermille": 60,
+            "containers": {"count": 2, "first": [{"name": "idle", "cpuMillicores": 0}, web]},
+        }));
+    }
+    let view = |story: &JobFixture| value!(story.world.parts.history.view(story.node.id(), None, 288).unwrap());
+    let before = view(&story);
+    let figures = ["swapPercent", "diskReadPerSecond", "diskWrittenPerSecond", "ioWaitPercent"];
+    let figures = figures.into_iter().chain(["cpuPressurePercent", "memoryPressurePercent", "ioPressurePercent"]);
+    for (name, expected) in figures.zip([25.0, 1.0, 2.0, 3.0, 4.0, 5.0, 6.0]) {
+        assert_eq!([0_usize, 1].map(|nth| before["points"][nth][name].as_f64()), [None, Some(expected)], "{name}");
+    }
+    let at = &before["points"][1]["at"];
+    assert_eq!(before["disks"], value!([{"mount": "/srv", "points": [{"at": at, "usedPercent": 95.0}]}]));
+    let web = value!({"name": "web", "points": [{"at": at, "cpuPercent": 150.0, "memoryBytes": 150 << 20}]});
+    let idle = value!({"name": "idle", "points": [{"at": at, "cpuPercent": 0.0}]});
+    assert_eq!(before["containers"], value!({"count": 2, "first": [web, idle]}));
+    assert_eq!(story.world.parts.node_view(story.node.id()).unwrap().usage.unwrap().activity, None);
+    story.world.parts.flush();
+    assert!(!story.world.row(Table::NodeRecords, story.node.id()).unwrap().contains("Permille"));
+    story = story.restart();
+    for member in ["points", "disks", "containers"] {
+        assert_eq!(view(&story)[member], before[member]);
+    }
+    story.world.advance(DAY + 5 * 3600);
+    story.report_cpu(1);
+    story.world.parts.flush();
+    assert!(view(&story).get("containers").is_none() && !story.stored_history().contains("web"));
+}
+
+#[test]
+fn month_of_fifty_containers_is_within_its_budget() {
+    let story = JobFixture::new();
+    let container = |nth: u32| value!({"name": format!("a-stack-name-its-service-{nth}"), "cpuMillicores": nth, "memoryBytes": 1 << 30});
+    let activity = value!({
+        "diskReadPerSecond": 12_345_678, "diskWrittenPerSecond": 87_654_321, "ioWaitPermille": 123, "cpuPressurePermille": 123,
+        "memoryPressurePermille": 123, "ioPressurePermille": 123,
+        "containers": {"count": 50, "first": (0..50).map(container).collect::<Vec<_>>()},
+    });
+    // A row of containers has its full size from its first step on, so one step of a day tells the size of all.
+    story.report_activity(&activity);
+    story.world.parts.flush();
+    let rows = story.world.rows(Table::History);
+    let bytes: usize = rows.iter().map(|(id, row)| row.len() * if id.contains("named") { 6 } else { 288 }).sum();
+    assert!(rows.len() == 2 && (2_000_000..3_000_000).contains(&(30 * bytes)), "{bytes} bytes a day");
+    let view = story.world.parts.history.view(story.node.id(), None, 288).unwrap();
+    assert_eq!(view.containers.unwrap().first.len(), 50);
+}
+
+#[test]
 fn history_records_node_outages_but_not_controller_downtime() {
     let story = JobFixture::new();
     let outages = |story: &JobFixture| -> Vec<u64> {
@@ -228,7 +291,7 @@ fn history_is_trimmed_and_survives_damage_and_crashes() {
     }
     story.write_history(0..0, &"1795982400,9,,,,,,,,\n".repeat(10_000));
     write(&story);
-    assert!((30_000..=32 * 1024).contains(&story.stored_history().len()));
+    assert!((39_000..=41 * 1024).contains(&story.stored_history().len()));
     assert_eq!(story.history_points(2016).len(), 1);
 
     let _full = fail_at(&story.world.commits_to(Table::History), "database/write", 0, nix::libc::ENOSPC);

@@ -16,6 +16,7 @@ mod script_inputs;
 mod scripts;
 mod stack_owners;
 mod stacks;
+mod top;
 pub(super) mod updates;
 
 /// Each of these leaves the fleet in working order, so they share one.
@@ -25,5 +26,6 @@ fn harmless_stories() {
         scripts::every_script_ends_once_within_its_limits(fleet);
         restarts::a_restart_happens_once_and_only_where_it_may(fleet);
         logs::logs_arrive_once_and_in_order_across_restarts(fleet);
+        top::top_names_a_busy_unit_and_container(fleet);
     });
 }
