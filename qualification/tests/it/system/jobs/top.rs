@@ -3,30 +3,14 @@
 use std::time::Duration;
 
 use lucia_qualification::node::Node;
-use lucia_qualification::quickstart::{Quickstart, URL};
+use lucia_qualification::quickstart::Quickstart;
 use lucia_qualification::wait::wait_every;
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use super::owner::{luciactl, luciactl_line};
-use crate::fleet::{ok, sh};
+use crate::fleet::{eventually, sh};
 
 /// Takes some memory, and then as much CPU as it gets.
 const BUSY: &str = "x=$(seq 2000000); while :; do :; done";
-
-/// Signs in as the page does, and returns the command that asks for `top`.
-fn top_command(fleet: &Quickstart) -> String {
-    ok(fleet.site.lend_program("curl"));
-    let line = luciactl_line("page --no-browser 2>&1");
-    let link = fleet.laptop.exec(&["runuser", "-u", "alice", "--", "sh", "-c", &line]).unwrap().stdout;
-    let link = String::from_utf8(link).unwrap();
-    let secret = link.split_once("#link=").and_then(|(_, rest)| rest.split_whitespace().next()).expect(&link);
-    let post =
-        format!("curl -fsS --cacert /etc/lucia/root.pem -b /root/cookies -c /root/cookies -H 'Origin: {URL}' --json");
-    sh(&fleet.site, &format!("{post} '{}' {URL}/api/host/link-sessions", json!({"secret": secret})));
-    let node = luciactl(fleet, "nodes show web-1", &[]).unwrap();
-    let id = node["node"]["nodeId"].as_str().unwrap();
-    format!("{post} '{}' {URL}/api/host/nodes/{id}/asks || true", json!({"kind": "top", "body": "{}"}))
-}
 
 /// Returns the bytes that `systemd-cgtop` shows for the unit, and `docker stats` for the container.
 fn memory_by_other_tools(server: &Node) -> [Option<f64>; 2] {
@@ -42,7 +26,8 @@ fn figure(top: &Value, list: &str, name: &str, member: &str) -> Option<f64> {
 
 /// Needs Docker, and the image `tiny`.
 pub(super) fn top_names_a_busy_unit_and_container(fleet: &mut Quickstart) {
-    let (server, command) = (&fleet.servers["web-1"], top_command(fleet));
+    let server = &fleet.servers["web-1"];
+    sh(server, "echo 1 >/etc/lucia-test-sample; systemctl restart lucia-node-agent");
     sh(
         server,
         &format!(
@@ -53,10 +38,10 @@ pub(super) fn top_names_a_busy_unit_and_container(fleet: &mut Quickstart) {
     );
     let mut last = String::new();
     let agrees = || {
-        let (answer, others) = (sh(&fleet.site, &command), memory_by_other_tools(server));
+        let (answer, others) = (sh(&fleet.site, "luciactl top web-1 --json || true"), memory_by_other_tools(server));
         assert!(!answer.contains("planted-secret"), "{answer}");
         last = format!("{others:?} {answer}");
-        let top = serde_json::from_str::<Value>(&answer).ok()?["top"].take();
+        let top = serde_json::from_str::<Value>(&answer).ok()?;
         for ((list, name), other) in [("units", "hog.service"), ("containers", "hog")].into_iter().zip(others) {
             let (memory, other) = (figure(&top, list, name, "memoryBytes")?, other?);
             (memory > 10e6 && (memory - other).abs() < other / 50.0).then_some(())?;
@@ -67,6 +52,7 @@ pub(super) fn top_names_a_busy_unit_and_container(fleet: &mut Quickstart) {
     };
     // That is 40 tries, and each takes seconds.
     let agreed = wait_every(Duration::from_millis(250), Duration::from_secs(10), agrees);
-    sh(server, "systemctl stop hog; docker rm -f hog");
     assert!(agreed.is_some(), "{last}");
+    eventually(&fleet.site, "luciactl nodes history web-1 --hours 1 | grep 'hog: memory'");
+    sh(server, "systemctl stop hog; docker rm -f hog; rm /etc/lucia-test-sample");
 }
