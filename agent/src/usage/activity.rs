@@ -10,7 +10,7 @@ use super::cgroups::{CgroupTree, IoBytes, per_second, thousandths};
 use super::ranking::busiest;
 use crate::docker::DockerClient;
 use crate::host::read;
-use crate::host::root::{CONTAINER_MARK, Root};
+use crate::host::root::Root;
 
 /// The kernel counts in these, whatever a disk's own sectors are.
 const SECTOR_BYTES: u64 = 512;
@@ -44,7 +44,7 @@ impl ActivityCounters {
     pub(super) fn sample(&mut self, root: &Root, now: Instant) -> Activity {
         let elapsed = self.at.replace(now).map_or(Duration::ZERO, |before| now - before);
         // In a container, /proc and /sys/block describe its host.
-        let (tree, is_guest) = (CgroupTree::new(root), root.join(CONTAINER_MARK).exists());
+        let (tree, is_guest) = (CgroupTree::new(root), root.is_container());
         let io = if is_guest { tree.io_bytes(None).map(|io| (io, 1)) } else { disk_io(root) };
         // A disk that has just been attached would add all of its past at once.
         let io = std::mem::replace(&mut self.io, io).zip(io).filter(|(old, new)| old.1 == new.1);
@@ -185,7 +185,7 @@ mod tests {
         scratch.put("sys/block/sdb/device", "");
         assert_eq!(sample_at(90).get("diskReadPerSecond"), None);
         assert_eq!(sample_at(120)["diskReadPerSecond"], 1536);
-        scratch.put(CONTAINER_MARK, "lxc");
+        scratch.put("run/systemd/container", "lxc");
         scratch.put("sys/fs/cgroup/cgroup.controllers", "");
         sample_at(150);
         assert_eq!(
