@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn containers_are_listed_by_name_and_the_engine_is_seldom_needed() {
+    fn containers_get_their_names_with_few_lookups() {
         let (scratch, mut counters) = (Scratch::new(), ActivityCounters::default());
         let (sample, [web, foreign]) = (sampler(&scratch), ["a", "b"].map(|digit| digit.repeat(64)));
         scratch.put("run/docker.pid", &std::process::id().to_string());
