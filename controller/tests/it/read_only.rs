@@ -50,7 +50,7 @@ fn own_path(session: &TestOwner) -> String {
 #[test]
 fn read_only_sessions_reach_only_their_scope() {
     const ALWAYS: &str = "Onboarding Status Thresholds Nodes Agents Node Events Me Roster Trust Drafts StateOrders Draft Progress \
-        Ask:services Ask:containers Updates History Rollout Labels Sessions Passkeys Tokens Audit Acts States Alerts Stacks \
+        Ask:services Ask:top Ask:containers Updates History Rollout Labels Sessions Passkeys Tokens Audit Acts States Alerts Stacks \
         JoinTokens Metrics EncryptionKeys Schedules Packages PackageChanges";
     const WITH_LOGS: &str =
         "FetchedCopy SentCopy JobResults JobResult Ask:exec-status Ask:logs Scripts Script StackArchive";
