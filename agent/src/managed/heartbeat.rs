@@ -30,7 +30,7 @@ use lucia_proto::node::queries::QueryKind;
 use lucia_proto::node::removal::REMOVED;
 use lucia_proto::node::report::Purpose;
 use lucia_proto::node::requests::REQUESTS;
-use lucia_proto::node::usage::DETAILS;
+use lucia_proto::node::usage::{ACTIVITY, DETAILS};
 use lucia_proto::orders::check_results::CHECK_RESULTS;
 use lucia_proto::orders::exchange::OrdersReport;
 use lucia_proto::orders::status::STATES;
@@ -164,14 +164,8 @@ pub struct HeartbeatLoop<'a, T> {
     inbox: &'a RefCell<OrderInbox>,
     /// The current start, set just before the first heartbeat is sent.
     starts: Option<StartHistory>,
-    /// Whether the last reply said that the controller accepts [`DETAILS`].
-    details: bool,
-    /// The same for [`FAULTS`].
-    faults: bool,
-    /// The same for [`HEALTH`].
-    health: bool,
-    /// The same for [`CHECK_RESULTS`].
-    checks: bool,
+    /// The last reply's extensions, which name the optional parts that the controller accepts.
+    accepted: Option<Extensions>,
     /// Why a part of the last reply could not be saved.
     write_fault: Option<StateDiskFault>,
     /// The status report of which the last reply wanted a page, and that page's offset.
@@ -206,10 +200,7 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
             shared,
             inbox,
             starts: None,
-            details: false,
-            faults: false,
-            health: false,
-            checks: false,
+            accepted: None,
             write_fault: None,
             wanted_page: None,
             booted_at: None,
@@ -241,7 +232,7 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
         }
         let beaten = self.send_heartbeat(&certificate).await;
         if !matches!(beaten, Ok(Some(_))) {
-            (self.details, self.checks, self.wanted_page) = (false, false, None);
+            (self.accepted, self.wanted_page) = (None, None);
             self.shared.contact.send_replace(None);
         }
         match beaten {
@@ -335,8 +326,8 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
             saved.or_else(tolerate_write_error)?;
         }
         self.shared.contact.send_replace(report.start_id.clone().filter(|_| extensions.get(REQUESTS).is_some()));
-        (self.details, self.faults) = (extensions.get(DETAILS).is_some(), extensions.get(FAULTS).is_some());
-        self.health = extensions.get(HEALTH).is_some();
+        let had_left_out_checks = !self.accepts(CHECK_RESULTS);
+        self.accepted = Some(extensions.clone());
         if let Some(list) = self.installed.list().filter(|_| extensions.get(INSTALLED_PACKAGES).is_some()) {
             self.shared.outbox.send_modify(|outbox| _ = outbox.packages.get_or_insert_with(|| (Arc::clone(list), 0)));
         }
@@ -348,8 +339,8 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
         // If the call had to reconnect, the report has named the former connection's address.
         let has_moved = self.client.local_address().await.is_some_and(|address| Some(address) != local_address);
         let has_new_start = self.starts.as_ref().map(StartHistory::start_id) != report.start_id.as_ref();
-        let had_left_out_checks = !std::mem::replace(&mut self.checks, extensions.get(CHECK_RESULTS).is_some());
-        let has_unsent_checks = had_left_out_checks && self.checks && !self.shared.check_results.borrow().is_empty();
+        let has_unsent_checks =
+            had_left_out_checks && self.accepts(CHECK_RESULTS) && !self.shared.check_results.borrow().is_empty();
         Ok(Some(if has_next_page || has_moved || has_new_start || has_unsent_checks { FOLLOW_UP_GAP } else { delay }))
     }
 
@@ -366,6 +357,10 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
         }
     }
 
+    fn accepts(&self, part: &str) -> bool {
+        self.accepted.as_ref().is_some_and(|accepted| accepted.get(part).is_some())
+    }
+
     /// Builds the heartbeat, with a start that is already on disk.
     fn prepare_heartbeat(
         &mut self,
@@ -373,13 +368,19 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
         policy: &Policy,
         local_address: Option<IpAddr>,
     ) -> Result<Option<Heartbeat>, Failure> {
+        let [details, faults, health, activity, checks] =
+            [DETAILS, FAULTS, HEALTH, ACTIVITY, CHECK_RESULTS].map(|part| self.accepts(part));
         let Some(mut readings) = self.shared.readings.borrow().clone() else { return Ok(None) };
-        readings.detail.faults = readings.detail.faults.filter(|_| self.faults).map(|disks| Faults {
+        readings.detail.faults = readings.detail.faults.filter(|_| faults).map(|disks| Faults {
             units: self.shared.faulty_units.borrow().clone().filter(|_| policy.queries.contains(&QueryKind::Services)),
             state_disk: disks.state_disk.or(self.write_fault),
-            health: self.health.then(|| Box::new(allowed_health(self.shared.health.borrow().clone(), policy))),
+            health: health.then(|| Box::new(allowed_health(self.shared.health.borrow().clone(), policy))),
             ..disks
         });
+        readings.detail.activity.take_if(|_| !activity);
+        if let Some(activity) = &mut readings.detail.activity {
+            activity.containers.take_if(|_| !policy.queries.contains(&QueryKind::Containers));
+        }
         let directory = self.shared.directory_gate.borrow().report.clone();
         let starts = match &mut self.starts {
             Some(starts) => starts,
@@ -460,7 +461,7 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
             extensions = extensions.with(agent::SWAP_PERCENT, &percent.to_string());
         }
         let content = HeartbeatContent {
-            details: self.details,
+            details,
             starts: Some(starts),
             directory,
             orders: Some(orders),
@@ -474,14 +475,14 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
         let unsent = |error: &OutOfBounds| tracing::warn!("cannot send this machine's metrics: {error}");
         let mut updates = self.shared.updates.summary.borrow().clone();
         if let Some(detail) = updates.as_mut().and_then(|updates| updates.detail.as_mut()) {
-            detail.gaps.take_if(|_| !self.faults);
-            detail.offer.take_if(|_| !self.faults);
+            detail.gaps.take_if(|_| !faults);
+            detail.offer.take_if(|_| !faults);
         }
         let Ok(mut report) = report.inspect_err(unsent) else { return Ok(None) };
-        if self.checks {
+        if checks {
             report = attach_checks_that_fit(report, &self.shared.check_results.borrow());
         }
-        Ok(Some(attach_updates_that_fit(report, updates, self.details)))
+        Ok(Some(attach_updates_that_fit(report, updates, details)))
     }
 
     /// Processes the orders part of a reply and records the outcome. The outcomes in `accepted_report` are not sent again.

@@ -44,7 +44,7 @@ mod tests {
     #[test]
     fn list_is_full_and_has_the_top_of_each_measure() {
         for _ in 0..rounds(200, 20_000) {
-            let value = || Some(random_below(50) * random_below(2)).filter(|_| random_below(5) > 0);
+            let value = || (random_below(5) > 0).then(|| random_below(50) * random_below(2));
             let consumer = |pid| Consumer {
                 name: "a".parse().unwrap(),
                 pid: Some(pid),

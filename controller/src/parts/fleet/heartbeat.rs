@@ -17,7 +17,7 @@ use lucia_proto::node::heartbeat::{Heartbeat, HeartbeatFields, HeartbeatReply};
 use lucia_proto::node::packages::INSTALLED_PACKAGES;
 use lucia_proto::node::report::{NodeCall, Purpose};
 use lucia_proto::node::requests::REQUESTS;
-use lucia_proto::node::usage::{DETAILS, DiskUsage, UsageDetail};
+use lucia_proto::node::usage::{ACTIVITY, DETAILS, DiskUsage, UsageDetail};
 use lucia_proto::orders::exchange::OrdersReport;
 use lucia_proto::orders::status::STATES;
 
@@ -132,7 +132,7 @@ impl Fleet {
         }
         if caller != CallerKind::Refused && [EXTENSIONS, DETAILS].iter().all(|name| heartbeat.features.has(name)) {
             extensions = extensions.with(DETAILS, "1");
-            for name in [FAULTS, HEALTH].into_iter().filter(|name| heartbeat.features.has(name)) {
+            for name in [FAULTS, HEALTH, ACTIVITY].into_iter().filter(|name| heartbeat.features.has(name)) {
                 extensions = extensions.with(name, "1");
             }
         }

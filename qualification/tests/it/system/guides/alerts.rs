@@ -352,6 +352,7 @@ mod soak_only {
 
     /// A container cannot read the kernel's log, so a pipe stands in for it, with the line that the kernel wrote.
     #[test]
+    #[expect(clippy::disallowed_methods, reason = "the nodes cannot read the kernel's log, so this machine does")]
     fn real_kill_and_busy_cpu_alert_and_resolve() {
         after_setup("kill-alerts", Suite::Trixie, 1, |_, fleet| {
             let (peers, server) = (ok(Peers::new(Some(&fleet.site))), &fleet.servers["web-1"]);
