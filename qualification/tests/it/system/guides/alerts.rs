@@ -168,7 +168,7 @@ fn fail_a_check(fleet: &Quickstart, peers: &Peers, topic: &str) {
     let wait_for_reason =
         |name: &str, reason: &str| eventually(site, &format!("luciactl checks show {name} | grep '{reason}'"));
     behave(r#"/usr/lib/nagios/plugins/check_dummy 2 "$(id -un) sees 900 waiting|depth=900""#);
-    owner(fleet).run("echo '. /run/depth' >depth.sh; luciactl nodes label web-1 role=mq --yes");
+    owner(fleet).run("echo '. /run/depth' >depth.sh; luciactl nodes label web-1 role=mq");
 
     block("checks.md#add-a-check")
         .with("https://shop.example.org/health --cert-days 14", "https://controller.example.org:8443/sign-in")
@@ -332,7 +332,6 @@ fn guides_lead_to_alerts_records_and_reservations() {
         send_first_alert(fleet, &peers, &topic);
         cross_a_threshold(fleet, &peers, &topic);
         break_containers(fleet, &peers, &topic);
-        fail_a_check(fleet, &peers, &topic);
         restore_starts_the_connector(fleet);
         add_other_receivers(fleet, &peers);
         keep_records(fleet, &peers, &adguard, dig);
@@ -345,6 +344,25 @@ fn guides_lead_to_alerts_records_and_reservations() {
     });
 }
 
+/// Runs a story on a site with one server, whose alerts go to a topic of ntfy.
+fn with_ntfy(test: &str, story: impl FnOnce(&Quickstart, &Peers, &str)) {
+    after_setup(test, Suite::Trixie, 1, |_, fleet| {
+        let peers = ok(Peers::new(Some(&fleet.site)));
+        let ntfy = ok(peers.ntfy());
+        let topic = format!("{}/servers", ntfy.url);
+        sh(&fleet.site, SHORTEN_DELAYS);
+        shorten_heartbeats(&fleet.servers["web-1"]);
+        block("alerts.md#set-up-the-connector").run(root(&fleet.site));
+        root(&fleet.site).run(&format!("lucia-connector add ntfy {topic}"));
+        story(fleet, &peers, &topic);
+    });
+}
+
+#[test]
+fn guide_to_checks_works_as_written() {
+    with_ntfy("checks", fail_a_check);
+}
+
 mod soak_only {
     use std::process::Command;
 
@@ -354,13 +372,8 @@ mod soak_only {
     #[test]
     #[expect(clippy::disallowed_methods, reason = "the nodes cannot read the kernel's log, so this machine does")]
     fn real_kill_and_busy_cpu_alert_and_resolve() {
-        after_setup("kill-alerts", Suite::Trixie, 1, |_, fleet| {
-            let (peers, server) = (ok(Peers::new(Some(&fleet.site))), &fleet.servers["web-1"]);
-            let ntfy = ok(peers.ntfy());
-            let topic = format!("{}/servers", ntfy.url);
-            sh(&fleet.site, SHORTEN_DELAYS);
-            block("alerts.md#set-up-the-connector").run(root(&fleet.site));
-            root(&fleet.site).run(&format!("lucia-connector add ntfy {topic}"));
+        with_ntfy("kill-alerts", |fleet, peers, topic| {
+            let server = &fleet.servers["web-1"];
             sh(
                 server,
                 "rm /run/systemd/container; mkfifo /dev/kmsg
@@ -368,7 +381,6 @@ mod soak_only {
                 systemctl restart systemd-journald",
             );
             sh(server, "echo 1 >/etc/lucia-test-sample");
-            shorten_heartbeats(server);
             let hog = "! systemd-run -u hog -p MemoryMax=20M -p MemorySwapMax=0 --wait --collect tail /dev/zero";
             sh(server, hog);
             let log = String::from_utf8(ok(Command::new("dmesg").arg("--notime").output()).stdout).unwrap();
@@ -378,22 +390,22 @@ mod soak_only {
             eventually(server, "journalctl --dmesg | grep hog.service");
             // The agent reads the journal only after a kill.
             sh(server, hog);
-            wait_for_message(&peers, &topic, false, "tail in hog.service");
+            wait_for_message(peers, topic, false, "tail in hog.service");
             assert!(sh(&fleet.site, "luciactl logs web-1 --grep oom").contains("hog.service"));
             sh(server, "echo 1 >/etc/lucia-test-oom-kill");
-            wait_for_message(&peers, &topic, true, "tail in hog.service");
+            wait_for_message(peers, topic, true, "tail in hog.service");
 
             owner(fleet).run("luciactl alerts set web-1 cpu=80/5s");
             sh(
                 server,
                 "systemd-run -u busy sh -c 'for cpu in $(seq $(nproc --all)); do sha1sum /dev/zero & done; wait'",
             );
-            wait_for_message(&peers, &topic, false, "% busy");
+            wait_for_message(peers, topic, false, "% busy");
             eventually(&fleet.site, "luciactl why web-1 | grep 'busiest.*busy.service'");
             sh(server, "systemctl stop busy");
             // Other tests may keep the host busy.
             owner(fleet).run("luciactl alerts set web-1 cpu=off");
-            wait_for_message(&peers, &topic, true, "% busy");
+            wait_for_message(peers, topic, true, "% busy");
         });
     }
 }
