@@ -92,7 +92,8 @@ fn availability_survives_a_restart_and_silence_is_unknown() {
     let (_, _, before) = sums(&story);
     for (state, failures) in [(CheckState::Ok, None), (CheckState::Critical, Some(1)), (CheckState::Ok, None)] {
         story.report_check(&version, state, failures, false);
-        story.advance_and_tick(30);
+        // The heartbeat has taken a second.
+        story.advance_and_tick(29);
     }
     assert_eq!(sums(&story), (60, 30, before));
     story.world.parts.flush();
