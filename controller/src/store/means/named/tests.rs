@@ -99,7 +99,7 @@ fn ever_new_names_are_bounded_and_the_busiest_stay() {
                     unwritten.add(
                         kind,
                         &format!("{step}-{nth}{padding}"),
-                        [Some(100.0), Some(100.0).filter(|_| kind == TrackKind::Container)],
+                        [Some(100.0), (kind == TrackKind::Container).then_some(100.0)],
                     )
                 });
                 let bytes: usize = unwritten.tracks(kind).keys().map(|name| TRACK_BYTES + name.len()).sum();
