@@ -8,7 +8,7 @@ const URL_BYTES_MAX: usize = 2048;
 
 checked_text! {
     /// A server's name or address, and its port.
-    HostAndPort, BadHostAndPort, "HOST:PORT, such as db.example.org:5432 or [2001:db8::1]:443",
+    HostAndPort, BadHostAndPort, "HOST:PORT, such as db.example.org:5432, with an IPv6 address in brackets",
     |text| parse_server(text, None).is_some()
 }
 
