@@ -36,7 +36,7 @@ pictures: ## renew the screenshots in docs/pictures, light and dark, from the de
 	$(BUILD_DEBUG)
 	@$(QUALIFICATION) demo --no-quickstart --once
 	install -m 0644 -t docs/pictures $(foreach name,waiting order,target/demo/page/$(name).png target/demo/page/$(name)-dark.png)
-	@tests/run-tests.sh system a_laptop_screen
+	LUCIA_PICTURES=1 tests/run-tests.sh soak a_laptop_screen
 	install -m 0644 -t docs/pictures $(foreach name,fleet server,target/page/$(name).png target/page/$(name)-dark.png)
 
 test: ## run the tests that need only Rust and a C compiler; ends with `N passed, N failed`; FILTER=name picks tests

@@ -296,12 +296,14 @@ fi
 if needs tests; then
   docker_engine bookworm docker.io
   newest_compose 5.5.1
-  image_base target/image-base
   tool_root target/integrations trixie ansible-core,prometheus,pssh --variant=extract
   unpack_tool caddy
   unpack_tool libfaketime share/doc/libfaketime
   unpack_tool prometheus-node-exporter
-  python_tools schemathesis
   axe
+fi
+if needs soak; then
+  image_base target/image-base
+  python_tools schemathesis
 fi
 wait $!

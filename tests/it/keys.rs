@@ -501,7 +501,7 @@ async fn revoked_keys_stay_revoked_in_odd_fleets() {
 
 /// Two tests share the fleets, so that they can run on two cores.
 async fn run_every_other_fleet(first: u64) {
-    for fleet in (first..rounds(100, 20_000) / SEQUENCES_PER_FLEET).step_by(2) {
+    for fleet in (first..rounds(50, 20_000) / SEQUENCES_PER_FLEET).step_by(2) {
         eprintln!("fleet {fleet}");
         let mut model = Model::new(seed_or(0).wrapping_add(fleet)).await;
         for _ in 0..SEQUENCES_PER_FLEET {

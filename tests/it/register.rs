@@ -235,7 +235,7 @@ async fn controller_equals_the_register_in_odd_fleets() {
 
 /// Two tests share the fleets, so that they can run on two cores.
 async fn run_every_other_fleet(first: u64) {
-    for number in (first..rounds(200, 20_000) / HISTORIES_PER_FLEET).step_by(2) {
+    for number in (first..rounds(80, 20_000) / HISTORIES_PER_FLEET).step_by(2) {
         eprintln!("fleet {number}");
         let mut fleet = RandomFleet::new(seed_or(0).wrapping_add(number)).await;
         for _ in 0..HISTORIES_PER_FLEET {

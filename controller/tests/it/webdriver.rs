@@ -167,9 +167,12 @@ impl Browser {
         unwrap_step(self.browser.errors())
     }
 
-    /// Saves a screenshot in `target/page`.
+    /// Saves a screenshot in `target/page`, if `LUCIA_PICTURES` is set. They are for people, and slow without a GPU.
     #[track_caller]
     pub(crate) fn screenshot(&self, name: &str) {
+        if !wants_pictures() {
+            return;
+        }
         let dir = target_dir().join("page");
         std::fs::create_dir_all(&dir).unwrap();
         unwrap_step(self.browser.screenshot(&dir.join(format!("{name}.png"))));
@@ -178,6 +181,9 @@ impl Browser {
     /// Saves a screenshot that also shows what is below the window, up to 3,000 px.
     #[track_caller]
     pub(crate) fn screenshot_whole_page(&self, name: &str) {
+        if !wants_pictures() {
+            return;
+        }
         let size = self.run("return [innerWidth, Math.min(document.documentElement.scrollHeight, 3000)]");
         let (width, height) = serde_json::from_value(size).unwrap();
         unwrap_step(self.browser.set_size(width, height));
@@ -213,4 +219,8 @@ fn unwrap_step<T>(result: Result<T, lucia_browser::BrowserError>) -> T {
 fn base64(bytes: &[u8]) -> String {
     use base64::Engine as _;
     base64::engine::general_purpose::STANDARD.encode(bytes)
+}
+
+fn wants_pictures() -> bool {
+    std::env::var_os("LUCIA_PICTURES").is_some()
 }

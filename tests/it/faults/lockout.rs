@@ -6,6 +6,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
 
 use lucia_proto::calls::Endpoint;
+use lucia_proto::test_support::soak::rounds;
 use lucia_tests::programs::{CONTROLLER_NAME, Running, Site};
 use lucia_tests::sim::{Dialer, Failure, SimNode};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
@@ -126,7 +127,7 @@ async fn owner_and_machine_get_past_strangers(name: &str, allowed_network: &str)
         let strangers = (10..110).flat_map(|network| vec![fixture.dialer([127, network, 0, 1]); 20]);
         let _flood = hold_connections(strangers, 10 * PAUSE).await;
         assert!(!is_after_restart || is_up(&fixture.dialer([127, 0, 0, 2])).await);
-        for _ in 0..20 {
+        for _ in 0..rounds(5, 20) {
             fixture.run_as_owner(&["nodes"]).unwrap();
         }
         let number = 1 + u8::from(is_after_restart);

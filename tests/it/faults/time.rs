@@ -9,6 +9,7 @@ use lucia_daemon::backoff::Backoff;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::calls::Endpoint;
 use lucia_proto::node::phase::MachinePhase;
+use lucia_proto::test_support::soak::rounds;
 
 use crate::world::{Machine, OutgoingCall, SEEDS, START, StoryClock, Tamper, World, seeds};
 
@@ -56,7 +57,8 @@ async fn wrong_clock_causes_no_lasting_damage() {
     let day = 86_400;
     for (at, wrong_by) in [day, TEN_YEARS, -day, -since_1970].into_iter().enumerate() {
         for owner in [ClockOwner::Agent, ClockOwner::Controller, ClockOwner::Worker] {
-            for at_boot in [false, true] {
+            // Either way, each clock runs ahead and behind, both at boot and later.
+            for at_boot in rounds(vec![at % 2 == 0], vec![false, true]) {
                 let what = format!("{owner:?} {wrong_by} s, at boot: {at_boot}");
                 let (world, mut machine) = joined_node(SEEDS[at % SEEDS.len()]).await;
                 let (id, key) = (machine.id(), machine.file("node.key"));

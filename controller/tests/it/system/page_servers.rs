@@ -356,42 +356,6 @@ fn busy_beat(site: &Site, world: &OrderWorld, node: &Machine, (number, round): (
     beat(site, world, node, readings);
 }
 
-/// `make pictures` takes the README's picture from this test.
-#[test]
-fn a_laptop_screen_shows_24_servers() {
-    let (site, world) = site_with_owners();
-    let roles = [("api", 6), ("cache", 3), ("ci", 4), ("db", 4), ("edge", 4), ("web", 9)];
-    let names = roles.into_iter().flat_map(|(role, count)| (1..=count).map(move |n| (role, format!("{role}-{n}"))));
-    let create = |((role, name), seed): ((&str, String), _)| {
-        let node = Machine::named(&site, seed, &name);
-        label(&site, &node, json!({"role": role}));
-        node
-    };
-    let nodes: Vec<Machine> = names.zip(1..).map(create).collect();
-    for round in 0..12 {
-        site.advance_clock(Duration::from_secs(300));
-        // One node goes offline.
-        for (number, node) in (0..).zip(&nodes).filter(|(number, _)| *number != 19 || round < 8) {
-            busy_beat(&site, &world, node, (number, round));
-        }
-    }
-    site.operator_call("DELETE", PeopleCall::CloseWindow.path(), "");
-    site.write_worker_status();
-    add_passkey(&site, 71, &world.alice);
-    let browser = Browser::new(&site);
-    browser.set_session_cookie(&cookie(&sign_in_with_passkey(&site, 71)));
-    browser.set_width(1280);
-    browser.go("/");
-    browser.wait_until_live();
-    let on_screen = "return [...document.querySelectorAll('.nodes tbody tr:not([hidden])')]
-        .map((row) => row.getBoundingClientRect()).filter((box) => box.height && box.bottom <= 800).length";
-    browser.until("24 rows within 800 px", |browser| browser.run(on_screen).as_u64() >= Some(24));
-    for (scheme, name) in [("light", "fleet"), ("dark", "fleet-dark")] {
-        browser.set_color_scheme(scheme);
-        browser.screenshot(name);
-    }
-}
-
 /// Busy working days, quiet weekends, a memory leak that a restart ends, and a disk that fills until it is cleaned.
 fn simulate_month(site: &Site, world: &OrderWorld, node: &mut Machine) {
     for hour in (0..720_u32).step_by(4) {
@@ -412,76 +376,119 @@ fn simulate_month(site: &Site, world: &OrderWorld, node: &mut Machine) {
     }
 }
 
-/// `make pictures` takes the picture of a server from this test.
-#[test]
-fn server_overview_fits_a_laptop_screen() {
-    let (site, world) = site_with_owners();
-    let mut node = Machine::named(&site, 1, "web-1");
-    label(&site, &node, json!({"role": "web"}));
-    simulate_month(&site, &world, &mut node);
-    let full = Machine::named(&site, 2, "db-1");
-    for round in 0..120_u32 {
-        site.advance_clock(Duration::from_secs(30));
-        // A backup runs for ten minutes.
-        let (noise, backup) = (round * round * 7 % 61 % 9, if (62..82).contains(&round) { 46 } else { 0 });
-        let cpu: u32 = 14 + round / 12 + noise + backup;
-        let readings = json!({"cpuPercent": cpu, "loadAverage": f64::from(cpu - noise / 2) / 25.0, "uptimeSeconds": 2_000_000,
-            "memoryTotalBytes": 1000, "memoryAvailableBytes": 560 - round - 3 * backup - noise,
-            "storageTotalBytes": 1000, "storageAvailableBytes": 480 - 3 * round.clamp(62, 82) + 186});
-        beat(&site, &world, &node, readings);
-    }
-    let used_up = json!({"memoryTotalBytes": 100, "memoryAvailableBytes": 1, "storageTotalBytes": 100, "storageAvailableBytes": 1});
-    beat(&site, &world, &full, used_up);
-    site.write_worker_status();
-    add_passkey(&site, 71, &world.alice);
-    let browser = Browser::new(&site);
-    browser.set_session_cookie(&cookie(&sign_in_with_passkey(&site, 71)));
-    browser.set_time_zone("Asia/Kolkata");
-    browser.set_width(1280);
-    browser.go(&format!("/servers/{}", node.id()));
-    browser.wait_until_live();
-    let bottoms = "[...document.querySelectorAll('.charts svg')].map((chart) => chart.closest('li').getBoundingClientRect().bottom)";
-    assert!(browser.is_true(&format!("{bottoms}.filter((bottom) => bottom <= innerHeight).length === 4")));
-    let ticks = "[...document.querySelectorAll('.x-axis time')]";
-    let in_kolkata = "new Date(Date.parse(tick.dateTime) + 330 * 60000).toISOString().slice(11, 16)";
-    assert!(browser.is_true(&format!("{ticks}.length && {ticks}.every((tick) => tick.textContent === {in_kolkata})")));
-    browser.click(".ranges [href='?days=30']");
-    browser.wait_for_element(".ranges [href='?days=30'][aria-current]");
-    browser.wait_until_live();
-    for (scheme, name) in [("light", "server"), ("dark", "server-dark")] {
-        browser.set_color_scheme(scheme);
-        browser.screenshot(name);
-    }
+mod soak_only {
+    use super::*;
 
-    browser.open_tab("system");
-    let draft = world.draft(OrderKind::SshKey, |head| head.nodes = vec![node.id().clone()]);
-    assert!(browser.is_true("document.getElementById('to-sign').hidden"));
-    let body = serde_json::to_string(&draft).unwrap();
-    assert_eq!(site.operator_call("POST", PeopleCall::AddDraft.path(), &body).status, 200);
-    browser.wait_for_element("#to-sign:not([hidden])");
-    assert!(browser.is_true("document.querySelector('[data-tab=overview]').hidden"), "a refresh keeps the tab");
-    for (width, scheme) in [(1280, "light"), (1280, "dark"), (390, "dark")] {
-        browser.set_width(width);
-        browser.set_color_scheme(scheme);
-        for tab in ["overview", "updates", "services", "activity", "system", "settings"] {
-            browser.open_tab(tab);
-            assert!(browser.is_true("document.documentElement.scrollWidth <= innerWidth"), "{tab} at {width}");
-            browser.screenshot_whole_page(&format!("tab-{tab}-{width}-{scheme}"));
+    /// `make pictures` takes the README's picture from this test.
+    #[test]
+    fn a_laptop_screen_shows_24_servers() {
+        let (site, world) = site_with_owners();
+        let roles = [("api", 6), ("cache", 3), ("ci", 4), ("db", 4), ("edge", 4), ("web", 9)];
+        let names = roles.into_iter().flat_map(|(role, count)| (1..=count).map(move |n| (role, format!("{role}-{n}"))));
+        let create = |((role, name), seed): ((&str, String), _)| {
+            let node = Machine::named(&site, seed, &name);
+            label(&site, &node, json!({"role": role}));
+            node
+        };
+        let nodes: Vec<Machine> = names.zip(1..).map(create).collect();
+        for round in 0..12 {
+            site.advance_clock(Duration::from_secs(300));
+            // One node goes offline.
+            for (number, node) in (0..).zip(&nodes).filter(|(number, _)| *number != 19 || round < 8) {
+                busy_beat(&site, &world, node, (number, round));
+            }
+        }
+        site.operator_call("DELETE", PeopleCall::CloseWindow.path(), "");
+        site.write_worker_status();
+        add_passkey(&site, 71, &world.alice);
+        let browser = Browser::new(&site);
+        browser.set_session_cookie(&cookie(&sign_in_with_passkey(&site, 71)));
+        browser.set_width(1280);
+        browser.go("/");
+        browser.wait_until_live();
+        let on_screen = "return [...document.querySelectorAll('.nodes tbody tr:not([hidden])')]
+            .map((row) => row.getBoundingClientRect()).filter((box) => box.height && box.bottom <= 800).length";
+        browser.until("24 rows within 800 px", |browser| browser.run(on_screen).as_u64() >= Some(24));
+        for (scheme, name) in [("light", "fleet"), ("dark", "fleet-dark")] {
+            browser.set_color_scheme(scheme);
+            browser.screenshot(name);
         }
     }
-    for width in [1280, 390] {
-        browser.set_width(width);
-        browser.go("/");
-        browser.wait_for_element(".look:not(:empty)");
-        let is_whole = "(cell) => cell.offsetWidth && cell.scrollWidth <= cell.clientWidth && cell.scrollHeight <= cell.clientHeight";
+
+    /// `make pictures` takes the picture of a server from this test.
+    #[test]
+    fn server_overview_fits_a_laptop_screen() {
+        let (site, world) = site_with_owners();
+        let mut node = Machine::named(&site, 1, "web-1");
+        label(&site, &node, json!({"role": "web"}));
+        simulate_month(&site, &world, &mut node);
+        let full = Machine::named(&site, 2, "db-1");
+        for round in 0..120_u32 {
+            site.advance_clock(Duration::from_secs(30));
+            // A backup runs for ten minutes.
+            let (noise, backup) = (round * round * 7 % 61 % 9, if (62..82).contains(&round) { 46 } else { 0 });
+            let cpu: u32 = 14 + round / 12 + noise + backup;
+            let readings = json!({"cpuPercent": cpu, "loadAverage": f64::from(cpu - noise / 2) / 25.0, "uptimeSeconds": 2_000_000,
+                "memoryTotalBytes": 1000, "memoryAvailableBytes": 560 - round - 3 * backup - noise,
+                "storageTotalBytes": 1000, "storageAvailableBytes": 480 - 3 * round.clamp(62, 82) + 186});
+            beat(&site, &world, &node, readings);
+        }
+        let used_up = json!({"memoryTotalBytes": 100, "memoryAvailableBytes": 1, "storageTotalBytes": 100, "storageAvailableBytes": 1});
+        beat(&site, &world, &full, used_up);
+        site.write_worker_status();
+        add_passkey(&site, 71, &world.alice);
+        let browser = Browser::new(&site);
+        browser.set_session_cookie(&cookie(&sign_in_with_passkey(&site, 71)));
+        browser.set_time_zone("Asia/Kolkata");
+        browser.set_width(1280);
+        browser.go(&format!("/servers/{}", node.id()));
+        browser.wait_until_live();
+        let bottoms = "[...document.querySelectorAll('.charts svg')].map((chart) => chart.closest('li').getBoundingClientRect().bottom)";
+        assert!(browser.is_true(&format!("{bottoms}.filter((bottom) => bottom <= innerHeight).length === 4")));
+        let ticks = "[...document.querySelectorAll('.x-axis time')]";
+        let in_kolkata = "new Date(Date.parse(tick.dateTime) + 330 * 60000).toISOString().slice(11, 16)";
         assert!(
-            browser.is_true(&format!("[...document.querySelectorAll('td.look:not(:empty)')].every({is_whole})")),
-            "{width}"
+            browser.is_true(&format!("{ticks}.length && {ticks}.every((tick) => tick.textContent === {in_kolkata})"))
         );
-        browser.screenshot(&format!("attention-{width}"));
-        // In an outage every row needs attention, and laying them all out would block the page.
-        browser.run("document.querySelector('.nodes').style.marginTop = '1000vh'");
-        let is_drawn = "document.querySelector('td.look:not(:empty)').checkVisibility({ contentVisibilityAuto: true })";
-        browser.until("rows outside the window to be skipped", |browser| !browser.is_true(is_drawn));
+        browser.click(".ranges [href='?days=30']");
+        browser.wait_for_element(".ranges [href='?days=30'][aria-current]");
+        browser.wait_until_live();
+        for (scheme, name) in [("light", "server"), ("dark", "server-dark")] {
+            browser.set_color_scheme(scheme);
+            browser.screenshot(name);
+        }
+
+        browser.open_tab("system");
+        let draft = world.draft(OrderKind::SshKey, |head| head.nodes = vec![node.id().clone()]);
+        assert!(browser.is_true("document.getElementById('to-sign').hidden"));
+        let body = serde_json::to_string(&draft).unwrap();
+        assert_eq!(site.operator_call("POST", PeopleCall::AddDraft.path(), &body).status, 200);
+        browser.wait_for_element("#to-sign:not([hidden])");
+        assert!(browser.is_true("document.querySelector('[data-tab=overview]').hidden"), "a refresh keeps the tab");
+        for (width, scheme) in [(1280, "light"), (1280, "dark"), (390, "dark")] {
+            browser.set_width(width);
+            browser.set_color_scheme(scheme);
+            for tab in ["overview", "updates", "services", "activity", "system", "settings"] {
+                browser.open_tab(tab);
+                assert!(browser.is_true("document.documentElement.scrollWidth <= innerWidth"), "{tab} at {width}");
+                browser.screenshot_whole_page(&format!("tab-{tab}-{width}-{scheme}"));
+            }
+        }
+        for width in [1280, 390] {
+            browser.set_width(width);
+            browser.go("/");
+            browser.wait_for_element(".look:not(:empty)");
+            let is_whole = "(cell) => cell.offsetWidth && cell.scrollWidth <= cell.clientWidth && cell.scrollHeight <= cell.clientHeight";
+            assert!(
+                browser.is_true(&format!("[...document.querySelectorAll('td.look:not(:empty)')].every({is_whole})")),
+                "{width}"
+            );
+            browser.screenshot(&format!("attention-{width}"));
+            // In an outage every row needs attention, and laying them all out would block the page.
+            browser.run("document.querySelector('.nodes').style.marginTop = '1000vh'");
+            let is_drawn =
+                "document.querySelector('td.look:not(:empty)').checkVisibility({ contentVisibilityAuto: true })";
+            browser.until("rows outside the window to be skipped", |browser| !browser.is_true(is_drawn));
+        }
     }
 }

@@ -35,7 +35,7 @@ const TIMEOUT: Duration = Duration::from_secs(720);
 /// An owner's calls are rate-limited, so calls that come sooner go over the socket, which is not.
 const BETWEEN_PROOFS: Duration = Duration::from_millis(120);
 
-/// Where `make setup` puts it.
+/// Where `make soak` puts it.
 fn program() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/schemathesis/bin/schemathesis")
 }
@@ -269,40 +269,44 @@ fn drafted(site: &Site, world: &OrderWorld, node: &Machine) -> String {
     OrderId::from_head_json(&draft.head_json).verification_code().to_string()
 }
 
-#[test]
-fn schemathesis_finds_no_answer_that_is_not_described() {
-    let (site, world) = site_with_owners();
-    let node = Machine::managed(&site, 1);
-    let waiting: Vec<Machine> = (10..14).map(Machine::new).collect();
-    for machine in &waiting {
-        assert_eq!(machine.discover(&site).status, 200);
+mod soak_only {
+    use super::*;
+
+    #[test]
+    fn schemathesis_finds_no_answer_that_is_not_described() {
+        let (site, world) = site_with_owners();
+        let node = Machine::managed(&site, 1);
+        let waiting: Vec<Machine> = (10..14).map(Machine::new).collect();
+        for machine in &waiting {
+            assert_eq!(machine.discover(&site).status, 200);
+        }
+        let forwarder = Forwarder {
+            ids: std::iter::once(&node).chain(&waiting).map(|machine| machine.id().to_string()).collect(),
+            codes: vec![drafted(&site, &world, &node)],
+            site: &site,
+            world: &world,
+            call_count: AtomicUsize::new(0),
+            proved: Mutex::new(Instant::now()),
+            by_proof: AtomicUsize::new(0),
+            by_socket: AtomicUsize::new(0),
+            silent: Mutex::default(),
+            finished: AtomicBool::new(false),
+        };
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let dir = Scratch::new();
+        let (status, output) = std::thread::scope(|scope| {
+            scope.spawn(|| forwarder.run(&listener));
+            // The forwarder must stop even if the run panics, or the scope never ends.
+            let ran = scope.spawn(|| run(&dir, port)).join();
+            forwarder.finished.store(true, Ordering::SeqCst);
+            drop(TcpStream::connect(("127.0.0.1", port)));
+            ran.unwrap()
+        });
+        println!("{output}");
+        assert_eq!(status, Some(0), "{output}");
+        assert_eq!(forwarder.silent.into_inner().unwrap(), Vec::<String>::new(), "{output}");
+        let (by_proof, by_socket) = (forwarder.by_proof.into_inner(), forwarder.by_socket.into_inner());
+        assert!(by_proof > 50 && by_socket > 500, "{by_proof} over TLS, {by_socket} over the socket\n{output}");
     }
-    let forwarder = Forwarder {
-        ids: std::iter::once(&node).chain(&waiting).map(|machine| machine.id().to_string()).collect(),
-        codes: vec![drafted(&site, &world, &node)],
-        site: &site,
-        world: &world,
-        call_count: AtomicUsize::new(0),
-        proved: Mutex::new(Instant::now()),
-        by_proof: AtomicUsize::new(0),
-        by_socket: AtomicUsize::new(0),
-        silent: Mutex::default(),
-        finished: AtomicBool::new(false),
-    };
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let port = listener.local_addr().unwrap().port();
-    let dir = Scratch::new();
-    let (status, output) = std::thread::scope(|scope| {
-        scope.spawn(|| forwarder.run(&listener));
-        // The forwarder must stop even if the run panics, or the scope never ends.
-        let ran = scope.spawn(|| run(&dir, port)).join();
-        forwarder.finished.store(true, Ordering::SeqCst);
-        drop(TcpStream::connect(("127.0.0.1", port)));
-        ran.unwrap()
-    });
-    println!("{output}");
-    assert_eq!(status, Some(0), "{output}");
-    assert_eq!(forwarder.silent.into_inner().unwrap(), Vec::<String>::new(), "{output}");
-    let (by_proof, by_socket) = (forwarder.by_proof.into_inner(), forwarder.by_socket.into_inner());
-    assert!(by_proof > 50 && by_socket > 500, "{by_proof} over TLS, {by_socket} over the socket\n{output}");
 }

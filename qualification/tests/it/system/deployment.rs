@@ -210,50 +210,6 @@ fn set_up(host: &Node) {
 }
 
 #[test]
-fn killed_setup_resumes_or_gives_a_working_hint() {
-    let scratch = Scratch::new("setup-cut");
-    let spec = scratch.spec("host");
-    write_host_files(&spec.upper.join("root"));
-    let host = Node::boot(spec).unwrap();
-    // Setup stops at the masked unit, after its last write. That saves starting the services in every round.
-    sh(&host, "systemd-sysusers && systemd-tmpfiles --create && systemctl mask lucia-controller");
-    let setup = format!("{SETUP} --root-key-to /mnt/key");
-    // strace counts per process, so each start lets another part of setup reach the count first.
-    let no_fleet = "rm -rf /etc/lucia/root.pem /etc/lucia/backup.toml /var/lib/lucia/worker* /mnt/key && systemd-tmpfiles --create --prefix /var/lib/lucia";
-    for (start, end) in
-        [("rm -rf /etc/lucia", "Create the fleet"), ("true", "Copy"), ("lucia-enrollment-worker init", "Check")]
-    {
-        for cut in 1.. {
-            sh(&host, &format!("{no_fleet} && {start}"));
-            let inside = host.command(&["sh", "-c", &setup]);
-            let mut strace = Program::Built("strace".into()).command();
-            strace.args([
-                "-fqq",
-                "--trace=fsync,fdatasync",
-                &format!("--inject=fsync,fdatasync:signal=KILL:when={cut}"),
-            ]);
-            let killed = strace.arg(inside.get_program()).args(inside.get_args()).output().unwrap();
-
-            let mut again = sh(&host, &format!("! {setup} 2>&1"));
-            if let Some(repair) = again.lines().find(|line| line.starts_with("  mv ")) {
-                again = sh(&host, &format!("{repair} && ! {setup} 2>&1"));
-            }
-            assert!(again.contains("masked"), "{start}, cut {cut}: {again}");
-            sh(&host, "test -s /mnt/key/root.key -a -s /mnt/key/recovery.key && lucia-enrollment-worker audit anchors");
-            assert_eq!(sh(&host, "find /var/lib/lucia/worker /var/lib/lucia/worker-root-key -name root.key"), "");
-            sh(&host, "cmp /etc/lucia/root.pem /var/lib/lucia/worker/ca/root.pem");
-            if String::from_utf8_lossy(&killed.stdout).contains(end) {
-                println!("{start}: {} cuts", cut - 1);
-                assert!(cut > 3, "{killed:?}");
-                break;
-            }
-            assert!(String::from_utf8_lossy(&killed.stderr).contains("SIGKILL"), "{killed:?}");
-        }
-    }
-    sh(&host, &format!("systemctl unmask lucia-controller && {setup}"));
-}
-
-#[test]
 fn setup_configures_the_worker_for_a_remote_controller() {
     let scratch = Scratch::new("workers-half");
     let spec = scratch.spec("host");
@@ -287,4 +243,55 @@ fn check_troubleshooting_commands(host: &Node) {
 
 fn failed_units(node: &Node) -> String {
     stdout_of(node, &["systemctl", "--failed", "--plain"])
+}
+
+mod soak_only {
+    use super::*;
+
+    #[test]
+    fn killed_setup_resumes_or_gives_a_working_hint() {
+        let scratch = Scratch::new("setup-cut");
+        let spec = scratch.spec("host");
+        write_host_files(&spec.upper.join("root"));
+        let host = Node::boot(spec).unwrap();
+        // Setup stops at the masked unit, after its last write. That saves starting the services in every round.
+        sh(&host, "systemd-sysusers && systemd-tmpfiles --create && systemctl mask lucia-controller");
+        let setup = format!("{SETUP} --root-key-to /mnt/key");
+        // strace counts per process, so each start lets another part of setup reach the count first.
+        let no_fleet = "rm -rf /etc/lucia/root.pem /etc/lucia/backup.toml /var/lib/lucia/worker* /mnt/key && systemd-tmpfiles --create --prefix /var/lib/lucia";
+        for (start, end) in
+            [("rm -rf /etc/lucia", "Create the fleet"), ("true", "Copy"), ("lucia-enrollment-worker init", "Check")]
+        {
+            for cut in 1.. {
+                sh(&host, &format!("{no_fleet} && {start}"));
+                let inside = host.command(&["sh", "-c", &setup]);
+                let mut strace = Program::Built("strace".into()).command();
+                strace.args([
+                    "-fqq",
+                    "--trace=fsync,fdatasync",
+                    &format!("--inject=fsync,fdatasync:signal=KILL:when={cut}"),
+                ]);
+                let killed = strace.arg(inside.get_program()).args(inside.get_args()).output().unwrap();
+
+                let mut again = sh(&host, &format!("! {setup} 2>&1"));
+                if let Some(repair) = again.lines().find(|line| line.starts_with("  mv ")) {
+                    again = sh(&host, &format!("{repair} && ! {setup} 2>&1"));
+                }
+                assert!(again.contains("masked"), "{start}, cut {cut}: {again}");
+                sh(
+                    &host,
+                    "test -s /mnt/key/root.key -a -s /mnt/key/recovery.key && lucia-enrollment-worker audit anchors",
+                );
+                assert_eq!(sh(&host, "find /var/lib/lucia/worker /var/lib/lucia/worker-root-key -name root.key"), "");
+                sh(&host, "cmp /etc/lucia/root.pem /var/lib/lucia/worker/ca/root.pem");
+                if String::from_utf8_lossy(&killed.stdout).contains(end) {
+                    println!("{start}: {} cuts", cut - 1);
+                    assert!(cut > 3, "{killed:?}");
+                    break;
+                }
+                assert!(String::from_utf8_lossy(&killed.stderr).contains("SIGKILL"), "{killed:?}");
+            }
+        }
+        sh(&host, &format!("systemctl unmask lucia-controller && {setup}"));
+    }
 }

@@ -45,7 +45,8 @@ fn scenes_play_on_the_fleet_of_the_readme() {
             sh(server, &format!("echo {} >/etc/lucia-test-heartbeat", rounds(2, 30)));
         }
         ok(fleet.type_lines(ok(first_block(GUIDE)), Some(&screen)));
-        for scene in SCENES {
+        // The tests of the guides cover what the later scenes show.
+        for scene in SCENES.iter().take(rounds(3, SCENES.len())) {
             let Stage::Quickstart(play) = scene.stage else { continue };
             if ["schedule", "failover", "restore"].contains(&scene.name) {
                 continue;

@@ -25,66 +25,6 @@ fn assert_script_runs(fleet: &Quickstart) {
     assert!(shown.contains("420815"), "{shown}");
 }
 
-#[test]
-fn compose_runs_the_controller_beside_a_host_worker() {
-    let (test, helper) = ("compose", built_program("lucia-qualification"));
-    let base = workspace().join("target/image-base");
-    let (scratch, repository) = (Scratch::new(test), ok(packages::repository(helper.parent().unwrap())));
-    let image = scratch.0.join("image.tar");
-    let mut script = Program::Built(workspace().join("debian/image.sh")).command();
-    let made = script.args([&repository, &image, &base]).output().unwrap();
-    assert!(made.status.success(), "{made:?}");
-    assert!(image.metadata().unwrap().len() <= 120_000_000, "even with an unoptimized program");
-
-    let lab = ok(Lab::new(&helper, &scratch.0, &repository));
-    let mut fleet = ok(Quickstart::boot(&lab, Suite::Trixie, 1));
-    docker::install(&fleet.site).unwrap();
-    add_compose_and_image(&fleet.site, &image);
-    let readme = ok(first_block(GUIDE)).into_iter().skip_while(|(who, _)| matches!(who, Actor::Operator));
-    // The first block is "container.md#set-up-the-site".
-    ok(fleet.type_lines(ok(first_block("docs/container.md")).into_iter().chain(readme).collect(), None));
-    sh(&fleet.site, "test ! -e /usr/bin/lucia-controller && luciactl nodes | grep -i online");
-    assert_script_runs(&fleet);
-
-    // The server's own address and the owner's.
-    sh(&fleet.site, "luciactl nodes show web-1 --json | grep -iE '(address|source|from)[a-z]*\": *\"10.73.0.13\"'");
-    sh(&fleet.site, "luciactl audit export | grep -F 10.73.0.12");
-
-    let inspect = |field: &str| format!("docker inspect -f '{{{{.State.{field}}}}}' lucia-controller-1");
-    let process = format!("/proc/{}", sh(&fleet.site, &inspect("Pid")).trim());
-    for check in [
-        "grep -P \"^Uid:\\t$(id -u lucia-controller)\\t\" status",
-        "grep -P '^CapBnd:\\t0+$' status && grep -P '^NoNewPrivs:\\t1' status",
-        "grep -E '^[^ ]+ / [^ ]+ ro,' mounts",
-        "test \"$(ls root/usr/bin)\" = lucia-controller && test \"$(ls root/var/lib/lucia)\" = controller",
-        "test -s root/var/lib/dpkg/status.d/libc6",
-    ] {
-        sh(&fleet.site, &format!("cd {process} && {check}"));
-    }
-    assert_eq!(sh(&fleet.site, "docker image inspect -f '{{.Config.User}}' lucia-controller"), "65532:65532\n");
-    assert_eq!(sh(&fleet.site, &inspect("Health.Status")), "healthy\n");
-    sh(&fleet.site, &shell_block("container.md#everyday-commands"));
-
-    // Killed after the grace period, it would exit with 137.
-    sh(&fleet.site, &format!("{COMPOSE} stop"));
-    assert_eq!(sh(&fleet.site, &inspect("ExitCode")), "0\n");
-    assert_exit(1, &fleet.site, &format!("{COMPOSE} run --rm -T controller health"));
-    // Without its certificate and without a worker, it runs and is not ready.
-    sh(&fleet.site, "systemctl stop lucia-enrollment-worker && rm /var/lib/lucia/controller/tls/*");
-    sh(&fleet.site, &format!("{COMPOSE} start"));
-    eventually(&fleet.site, "docker exec lucia-controller-1 lucia-controller health 2>&1 | grep 'ready.*false'");
-    assert_exit(1, &fleet.site, "docker exec lucia-controller-1 lucia-controller health");
-
-    power_cycle_site(&mut fleet);
-    eventually(&fleet.site, "luciactl status && docker exec lucia-controller-1 lucia-controller health");
-    sh(&fleet.site, &shell_block("container.md#upgrade"));
-    sh(&fleet.servers["web-1"], "systemctl restart lucia-node-agent");
-    eventually(&fleet.site, "luciactl nodes | grep 'web-1.*Online'");
-    assert_script_runs(&fleet);
-    back_up_and_restore_the_controller(&fleet);
-    restore_on_a_new_host(&lab, &mut fleet, &image);
-}
-
 fn power_cycle_site(fleet: &mut Quickstart) {
     fleet.site.power_cycle().unwrap();
     docker::start(&fleet.site).unwrap();
@@ -150,4 +90,68 @@ fn back_up_and_restore_the_controller(fleet: &Quickstart) {
     ok(finish_review(ok(start_review(&fleet.site, &commands)), &[]));
     ok(reconnect(fleet, &["web-1"]));
     assert_script_runs(fleet);
+}
+
+mod soak_only {
+    use super::*;
+
+    #[test]
+    fn compose_runs_the_controller_beside_a_host_worker() {
+        let (test, helper) = ("compose", built_program("lucia-qualification"));
+        let base = workspace().join("target/image-base");
+        let (scratch, repository) = (Scratch::new(test), ok(packages::repository(helper.parent().unwrap())));
+        let image = scratch.0.join("image.tar");
+        let mut script = Program::Built(workspace().join("debian/image.sh")).command();
+        let made = script.args([&repository, &image, &base]).output().unwrap();
+        assert!(made.status.success(), "{made:?}");
+        assert!(image.metadata().unwrap().len() <= 120_000_000, "even with an unoptimized program");
+
+        let lab = ok(Lab::new(&helper, &scratch.0, &repository));
+        let mut fleet = ok(Quickstart::boot(&lab, Suite::Trixie, 1));
+        docker::install(&fleet.site).unwrap();
+        add_compose_and_image(&fleet.site, &image);
+        let readme = ok(first_block(GUIDE)).into_iter().skip_while(|(who, _)| matches!(who, Actor::Operator));
+        // The first block is "container.md#set-up-the-site".
+        ok(fleet.type_lines(ok(first_block("docs/container.md")).into_iter().chain(readme).collect(), None));
+        sh(&fleet.site, "test ! -e /usr/bin/lucia-controller && luciactl nodes | grep -i online");
+        assert_script_runs(&fleet);
+
+        // The server's own address and the owner's.
+        sh(&fleet.site, "luciactl nodes show web-1 --json | grep -iE '(address|source|from)[a-z]*\": *\"10.73.0.13\"'");
+        sh(&fleet.site, "luciactl audit export | grep -F 10.73.0.12");
+
+        let inspect = |field: &str| format!("docker inspect -f '{{{{.State.{field}}}}}' lucia-controller-1");
+        let process = format!("/proc/{}", sh(&fleet.site, &inspect("Pid")).trim());
+        for check in [
+            "grep -P \"^Uid:\\t$(id -u lucia-controller)\\t\" status",
+            "grep -P '^CapBnd:\\t0+$' status && grep -P '^NoNewPrivs:\\t1' status",
+            "grep -E '^[^ ]+ / [^ ]+ ro,' mounts",
+            "test \"$(ls root/usr/bin)\" = lucia-controller && test \"$(ls root/var/lib/lucia)\" = controller",
+            "test -s root/var/lib/dpkg/status.d/libc6",
+        ] {
+            sh(&fleet.site, &format!("cd {process} && {check}"));
+        }
+        assert_eq!(sh(&fleet.site, "docker image inspect -f '{{.Config.User}}' lucia-controller"), "65532:65532\n");
+        assert_eq!(sh(&fleet.site, &inspect("Health.Status")), "healthy\n");
+        sh(&fleet.site, &shell_block("container.md#everyday-commands"));
+
+        // Killed after the grace period, it would exit with 137.
+        sh(&fleet.site, &format!("{COMPOSE} stop"));
+        assert_eq!(sh(&fleet.site, &inspect("ExitCode")), "0\n");
+        assert_exit(1, &fleet.site, &format!("{COMPOSE} run --rm -T controller health"));
+        // Without its certificate and without a worker, it runs and is not ready.
+        sh(&fleet.site, "systemctl stop lucia-enrollment-worker && rm /var/lib/lucia/controller/tls/*");
+        sh(&fleet.site, &format!("{COMPOSE} start"));
+        eventually(&fleet.site, "docker exec lucia-controller-1 lucia-controller health 2>&1 | grep 'ready.*false'");
+        assert_exit(1, &fleet.site, "docker exec lucia-controller-1 lucia-controller health");
+
+        power_cycle_site(&mut fleet);
+        eventually(&fleet.site, "luciactl status && docker exec lucia-controller-1 lucia-controller health");
+        sh(&fleet.site, &shell_block("container.md#upgrade"));
+        sh(&fleet.servers["web-1"], "systemctl restart lucia-node-agent");
+        eventually(&fleet.site, "luciactl nodes | grep 'web-1.*Online'");
+        assert_script_runs(&fleet);
+        back_up_and_restore_the_controller(&fleet);
+        restore_on_a_new_host(&lab, &mut fleet, &image);
+    }
 }

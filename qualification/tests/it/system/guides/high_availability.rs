@@ -27,30 +27,6 @@ const EMPTY_THE_DATABASE: &str = "cd /; runuser -u postgres -- sh -c 'dropdb luc
 const SITE_ADDRESS: &str = "10.73.0.11";
 const SETTINGS: &str = "/etc/lucia/controller.toml";
 
-#[test]
-fn guide_for_a_standby_works_as_written() {
-    after_setup("high-availability", Suite::Bookworm, 2, |lab, fleet| {
-        assert_relay_is_off(&fleet.site);
-        for server in fleet.servers.values() {
-            shorten_heartbeats(server);
-            sh(server, "systemctl restart lucia-node-agent");
-        }
-        let screen = Timeline::stderr();
-        let added = ok(FailoverSite::set_up(lab, fleet, &screen));
-        assert_eq!(added.followed_blocks, FOLLOWED_BY_THE_SCENE);
-        assert_exit(2, &added.standby, "getent passwd lucia-worker");
-        [&fleet.site, &added.standby].into_iter().for_each(remove_name_server);
-        ok(kill_controller_during_rollout(&added, fleet, &screen));
-        test_a_takeover(&added, fleet);
-        check_the_relays_sandbox(fleet);
-        upgrade_and_reinstall(&added, fleet);
-        recover_from_lost_commits(&added, fleet);
-        restore_the_database_and_the_host(&added, fleet);
-        use_a_load_balancer(&added, fleet);
-        go_back_to_sqlite(&added, fleet);
-    });
-}
-
 #[track_caller]
 fn assert_relay_is_off(host: &Node) {
     let states = sh(host, "systemctl show -P ActiveState -P UnitFileState lucia-relay");
@@ -204,4 +180,32 @@ fn go_back_to_sqlite(added: &FailoverSite, fleet: &Quickstart) {
     sh(site, &format!("sed -i '{add_name}' {SETTINGS} /etc/lucia/worker.toml"));
     sh(site, "systemctl restart lucia-enrollment-worker lucia-controller");
     eventually(site, "openssl x509 -in /var/lib/lucia/controller/tls/endpoint.pem -text | grep DNS:new.example.org");
+}
+
+mod soak_only {
+    use super::*;
+
+    #[test]
+    fn guide_for_a_standby_works_as_written() {
+        after_setup("high-availability", Suite::Bookworm, 2, |lab, fleet| {
+            assert_relay_is_off(&fleet.site);
+            for server in fleet.servers.values() {
+                shorten_heartbeats(server);
+                sh(server, "systemctl restart lucia-node-agent");
+            }
+            let screen = Timeline::stderr();
+            let added = ok(FailoverSite::set_up(lab, fleet, &screen));
+            assert_eq!(added.followed_blocks, FOLLOWED_BY_THE_SCENE);
+            assert_exit(2, &added.standby, "getent passwd lucia-worker");
+            [&fleet.site, &added.standby].into_iter().for_each(remove_name_server);
+            ok(kill_controller_during_rollout(&added, fleet, &screen));
+            test_a_takeover(&added, fleet);
+            check_the_relays_sandbox(fleet);
+            upgrade_and_reinstall(&added, fleet);
+            recover_from_lost_commits(&added, fleet);
+            restore_the_database_and_the_host(&added, fleet);
+            use_a_load_balancer(&added, fleet);
+            go_back_to_sqlite(&added, fleet);
+        });
+    }
 }

@@ -8,15 +8,6 @@ use lucia_qualification::quickstart::{Lab, Quickstart};
 use super::reader::{block, last_code, owner, root, shorten_heartbeats};
 use crate::fleet::{after_setup, eventually, ok, sh};
 
-#[test]
-fn fleet_patches_itself_without_an_owner() {
-    after_setup("patch-schedule", Suite::Trixie, 2, |lab, fleet| {
-        fleet.servers.values().for_each(shorten_heartbeats);
-        ok(schedule::play(lab, fleet, &Timeline::stderr()));
-        eventually(&fleet.site, "test $(luciactl updates history --package shop | grep -c 'schedule patch') = 3");
-    });
-}
-
 fn follow_the_guide(fleet: &Quickstart) {
     let alice = owner(fleet);
     let states = || sh(&fleet.site, "luciactl schedules | awk '$1 == \"weekly\" {print $2}'");
@@ -98,4 +89,17 @@ fn guide_to_schedules_works_as_written() {
         long_run_displaces_the_next_and_can_be_stopped(fleet);
         runs_go_on_without_the_controller(fleet);
     });
+}
+
+mod soak_only {
+    use super::*;
+
+    #[test]
+    fn fleet_patches_itself_without_an_owner() {
+        after_setup("patch-schedule", Suite::Trixie, 2, |lab, fleet| {
+            fleet.servers.values().for_each(shorten_heartbeats);
+            ok(schedule::play(lab, fleet, &Timeline::stderr()));
+            eventually(&fleet.site, "test $(luciactl updates history --package shop | grep -c 'schedule patch') = 3");
+        });
+    }
 }

@@ -230,26 +230,6 @@ fn root_ends_trials(fleet: &Quickstart, server: &Node) {
     assert!(again.get("code").is_none(), "a node that runs the release gets no order: {again}");
 }
 
-#[test]
-fn updates_survive_bad_controllers_and_disks_and_obey_root() {
-    on_both_suites("agent-faults", 1, |fleet| {
-        let server = &fleet.servers["web-1"];
-        shorten_trials(server, "");
-        for story in [
-            hostile_controller,
-            withdrawn_during_the_download,
-            forbidden_while_the_daemon_is_stopped,
-            daemon_stops_or_hangs_during_the_download,
-            full_and_read_only_disks,
-            stopped_controller,
-            root_ends_trials,
-            rekeyed_during_the_download,
-        ] {
-            story(fleet, server);
-        }
-    });
-}
-
 /// Makes apt on `server` offer an agent of this version and fault.
 pub(crate) fn publish_agent(server: &Node, release: &str) {
     publish_packages(server, &format!("agent_package $REPO/pool/stable/agent.deb {release}"));
@@ -303,7 +283,31 @@ fn packages(fleet: &mut Quickstart) {
     assert_eq!(sh(server, "find /etc/ssh /usr/lib -path '*lucia*'"), "");
 }
 
-#[test]
-fn packages_are_on_trial_too() {
-    on_both_suites("agent-packages", 1, packages);
+mod soak_only {
+    use super::*;
+
+    #[test]
+    fn updates_survive_bad_controllers_and_disks_and_obey_root() {
+        on_both_suites("agent-faults", 1, |fleet| {
+            let server = &fleet.servers["web-1"];
+            shorten_trials(server, "");
+            for story in [
+                hostile_controller,
+                withdrawn_during_the_download,
+                forbidden_while_the_daemon_is_stopped,
+                daemon_stops_or_hangs_during_the_download,
+                full_and_read_only_disks,
+                stopped_controller,
+                root_ends_trials,
+                rekeyed_during_the_download,
+            ] {
+                story(fleet, server);
+            }
+        });
+    }
+
+    #[test]
+    fn packages_are_on_trial_too() {
+        on_both_suites("agent-packages", 1, packages);
+    }
 }

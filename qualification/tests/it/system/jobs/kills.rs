@@ -81,7 +81,11 @@ fn hundred_kills(fleet: &mut Quickstart) {
     assert!(is_enough(&killed));
 }
 
-#[test]
-fn two_hundred_kills_lose_no_end_and_start_nothing_twice() {
-    on_both_suites("kills", rounds(2, 8), hundred_kills);
+mod soak_only {
+    use super::*;
+
+    #[test]
+    fn two_hundred_kills_lose_no_end_and_start_nothing_twice() {
+        on_both_suites("kills", rounds(2, 8), hundred_kills);
+    }
 }

@@ -29,24 +29,28 @@ fn unreported_starts(fleet: &Quickstart) -> Vec<String> {
     unreported
 }
 
-#[test]
-fn kills_around_a_start_repeat_and_lose_nothing() {
-    after_setup("schedule-kills", Suite::Trixie, 1, |_, fleet| {
-        let server = &fleet.servers["web-1"];
-        restart_fast(fleet);
-        for number in 0..SCHEDULES {
-            let script = format!("date -u +%FT%R:00Z >>/var/log/run-{number}; sleep 5");
-            let line = format!("luciactl exec web-1 -c '{script}' --every 1m --name run-{number} --yes");
-            fleet.as_owner(&line).unwrap().finish().unwrap();
-        }
-        let count = "cat /var/log/run-* 2>/dev/null | wc -l";
-        for _ in 0..rounds(1, 5) {
-            // From the first start, while the others are queued, started, running and reported.
-            eventually(server, &format!("test $({count}) -gt {}", sh(server, count).trim()));
-            assert_eq!((0..400).filter_map(|_| kill(server, 300, AGENT)).take(40).count(), 40);
-            let settled = || unreported_starts(fleet).is_empty().then_some(());
-            let settled = wait_every(Duration::from_secs(1), Duration::from_secs(120), settled);
-            assert!(settled.is_some(), "{:?}", unreported_starts(fleet));
-        }
-    });
+mod soak_only {
+    use super::*;
+
+    #[test]
+    fn kills_around_a_start_repeat_and_lose_nothing() {
+        after_setup("schedule-kills", Suite::Trixie, 1, |_, fleet| {
+            let server = &fleet.servers["web-1"];
+            restart_fast(fleet);
+            for number in 0..SCHEDULES {
+                let script = format!("date -u +%FT%R:00Z >>/var/log/run-{number}; sleep 5");
+                let line = format!("luciactl exec web-1 -c '{script}' --every 1m --name run-{number} --yes");
+                fleet.as_owner(&line).unwrap().finish().unwrap();
+            }
+            let count = "cat /var/log/run-* 2>/dev/null | wc -l";
+            for _ in 0..rounds(1, 5) {
+                // From the first start, while the others are queued, started, running and reported.
+                eventually(server, &format!("test $({count}) -gt {}", sh(server, count).trim()));
+                assert_eq!((0..400).filter_map(|_| kill(server, 300, AGENT)).take(40).count(), 40);
+                let settled = || unreported_starts(fleet).is_empty().then_some(());
+                let settled = wait_every(Duration::from_secs(1), Duration::from_secs(120), settled);
+                assert!(settled.is_some(), "{:?}", unreported_starts(fleet));
+            }
+        });
+    }
 }

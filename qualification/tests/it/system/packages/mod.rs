@@ -40,12 +40,6 @@ fn a_fleet_survives_upgrade_removal_and_purge() {
 }
 
 #[test]
-fn each_package_alone_is_inert_and_leaves_no_trace() {
-    let versions = versions();
-    stories::check_no_trace(&versions, Suite::Trixie);
-}
-
-#[test]
 fn owner_of_the_copied_repository_cannot_become_root() {
     let versions = versions();
     let scratch = Scratch::new("copied");
@@ -191,4 +185,14 @@ fn release_archive_has_the_files_of_the_package() {
     let [program, manifest] = packaged;
     let release = lucia_proto::pki::manifest::Release::new(program, manifest).unwrap();
     assert!(release.to_archive().unwrap() == read("tar"));
+}
+
+mod soak_only {
+    use super::*;
+
+    #[test]
+    fn each_package_alone_is_inert_and_leaves_no_trace() {
+        let versions = versions();
+        stories::check_no_trace(&versions, Suite::Trixie);
+    }
 }

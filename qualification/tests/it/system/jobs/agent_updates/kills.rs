@@ -63,7 +63,11 @@ fn kills_and_power_cuts(fleet: &mut Quickstart) {
     eprintln!("kills of agent, job, watcher, controller: {counts:?}; ends: {ends:?}");
 }
 
-#[test]
-fn kills_and_power_cuts_end_on_a_confirmed_release() {
-    on_both_suites("agent-kills", 1, kills_and_power_cuts);
+mod soak_only {
+    use super::*;
+
+    #[test]
+    fn kills_and_power_cuts_end_on_a_confirmed_release() {
+        on_both_suites("agent-kills", 1, kills_and_power_cuts);
+    }
 }

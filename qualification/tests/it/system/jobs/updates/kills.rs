@@ -53,7 +53,11 @@ fn hundred_kills(fleet: &mut Quickstart) {
     assert!(counts.iter().all(|count| *count >= kills / 4));
 }
 
-#[test]
-fn two_hundred_kills_lose_no_result_and_break_no_package() {
-    on_both_suites("update-kills", 1, hundred_kills);
+mod soak_only {
+    use super::*;
+
+    #[test]
+    fn two_hundred_kills_lose_no_result_and_break_no_package() {
+        on_both_suites("update-kills", 1, hundred_kills);
+    }
 }

@@ -23,32 +23,6 @@ fn broken_agent_reaches_one_node(fleet: &Quickstart) {
     assert_eq!(fleet.servers.values().filter(has_tried).count(), 1);
 }
 
-#[test]
-fn rollout_stops_after_the_wave_with_a_failure() {
-    after_setup("update-waves", Suite::Trixie, 10, |_, fleet| {
-        broken_agent_reaches_one_node(fleet);
-        for server in fleet.servers.values() {
-            publish_packages(server, "have shop; POSTINST='test $(hostname) != web-2' sample shop 2");
-        }
-        let nodes: String = fleet.servers.keys().map(|name| format!(" --node {name}")).collect();
-        let line =
-            format!("luciactl updates install{nodes} --latest --then 25% --pause 1s --stop-after 1 --yes; test $? = 1");
-        let shown = ok(ok(fleet.as_owner(&line)).finish());
-        println!("{shown}");
-        assert!(shown.rsplit_once("stopped").is_some_and(|(_, why)| why.contains("web-2")));
-        assert!(shown.contains("dpkg --configure -a"));
-        let states: Vec<_> = fleet
-            .servers
-            .values()
-            .map(|server| sh(server, "dpkg-query -Wf '${db:Status-Abbrev}${Version}' shop"))
-            .collect();
-        assert_eq!(
-            ["ii 2", "iF 2", "ii 1"].map(|state| states.iter().filter(|found| *found == state).count()),
-            [3, 1, 6]
-        );
-    });
-}
-
 /// The first node has no Docker, so the rollout stops by itself.
 #[test]
 fn stopped_waves_of_a_stack_are_canceled_on_their_nodes() {
@@ -84,4 +58,35 @@ fn stopped_waves_of_a_stack_are_canceled_on_their_nodes() {
         sh(&fleet.servers["web-3"], "systemctl start lucia-node-agent");
         eventually(&fleet.site, &format!("luciactl orders list | grep ^{code} | grep replaced"));
     });
+}
+
+mod soak_only {
+    use super::*;
+
+    #[test]
+    fn rollout_stops_after_the_wave_with_a_failure() {
+        after_setup("update-waves", Suite::Trixie, 10, |_, fleet| {
+            broken_agent_reaches_one_node(fleet);
+            for server in fleet.servers.values() {
+                publish_packages(server, "have shop; POSTINST='test $(hostname) != web-2' sample shop 2");
+            }
+            let nodes: String = fleet.servers.keys().map(|name| format!(" --node {name}")).collect();
+            let line = format!(
+                "luciactl updates install{nodes} --latest --then 25% --pause 1s --stop-after 1 --yes; test $? = 1"
+            );
+            let shown = ok(ok(fleet.as_owner(&line)).finish());
+            println!("{shown}");
+            assert!(shown.rsplit_once("stopped").is_some_and(|(_, why)| why.contains("web-2")));
+            assert!(shown.contains("dpkg --configure -a"));
+            let states: Vec<_> = fleet
+                .servers
+                .values()
+                .map(|server| sh(server, "dpkg-query -Wf '${db:Status-Abbrev}${Version}' shop"))
+                .collect();
+            assert_eq!(
+                ["ii 2", "iF 2", "ii 1"].map(|state| states.iter().filter(|found| *found == state).count()),
+                [3, 1, 6]
+            );
+        });
+    }
 }
