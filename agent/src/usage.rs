@@ -16,6 +16,7 @@ use lucia_proto::base::limits::{LOAD_MAX, UPTIME_MAX};
 use lucia_proto::node::usage::{Activity, UsageDetail};
 use tokio::time::Instant;
 
+pub use self::activity::ContainerNames;
 pub(crate) use self::os::os_version;
 use crate::host::boot::{self, BootId};
 use crate::host::read;
@@ -104,9 +105,9 @@ impl Sampler {
         readings
     }
 
-    /// Asks Docker for the names of the containers that the last reading has found, if that is due.
-    pub async fn refresh_container_names(&mut self) {
-        self.activity.refresh_names(&self.root).await;
+    /// Sets the names by which later readings list containers.
+    pub fn name_containers(&mut self, names: &ContainerNames) {
+        self.activity.names.clone_from(names);
     }
 
     fn take_readings(&mut self) -> Option<Readings> {

@@ -153,7 +153,7 @@ fn limit_table() -> String {
         ("bytes in `intentJson`", limits::ORDER_MAX),
         ("bytes in an order's body", limits::ORDER_BODY_MAX),
         ("bytes in `clientDataJson`", limits::CLIENT_DATA_MAX),
-        ("bytes in a script", limits::SCRIPT_MAX),
+        ("bytes in a script within an order", limits::SCRIPT_MAX),
         ("bytes in each part of a job's output", limits::OUTPUT_PART_MAX),
         ("nodes in an order", limits::ORDER_NODES_MAX),
         ("former starts in a heartbeat", limits::FORMER_STARTS_MAX),

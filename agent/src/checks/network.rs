@@ -168,15 +168,7 @@ async fn request(stream: Box<dyn Stream>, probe: &HttpProbe) -> Result<String, S
 
 /// Returns the header's value (RFC 7617) for a URL's `USER:PASSWORD`.
 fn basic_authorization(credentials: &str) -> String {
-    let mut parts = credentials.split('%');
-    let mut decoded = Vec::from(parts.next().unwrap_or_default());
-    for part in parts {
-        let escaped = part.split_at_checked(2).filter(|(digits, _)| !digits.starts_with('+'));
-        let escaped = escaped.and_then(|(digits, rest)| Some((u8::from_str_radix(digits, 16).ok()?, rest)));
-        let (byte, rest) = escaped.unwrap_or((b'%', part));
-        decoded.push(byte);
-        decoded.extend(rest.bytes());
-    }
+    let mut decoded = Vec::from_iter(percent_encoding::percent_decode_str(credentials));
     decoded.extend((!credentials.contains(':')).then_some(b':'));
     format!("Basic {}", STANDARD.encode(decoded))
 }

@@ -4,8 +4,6 @@
 pub mod health;
 pub mod project;
 
-use std::collections::BTreeMap;
-
 use hyper::body::{Bytes, Incoming};
 use hyper::{Request, StatusCode};
 use lucia_daemon::failure::{Failure, OrFailed as _};
@@ -63,7 +61,6 @@ pub struct ComposeLabels {
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct NamedContainer {
-    id: String,
     names: Vec<String>,
 }
 
@@ -100,14 +97,6 @@ impl<'a> DockerClient<'a> {
         let listed: Vec<NamedContainer> = self.get_json("/containers/json?all=1").await?.unwrap_or_default();
         let mut names: Vec<_> = listed.iter().filter_map(NamedContainer::name).collect();
         names.sort();
-        Ok(names)
-    }
-
-    /// Returns the name of each running container.
-    pub async fn names_by_id(self) -> Result<BTreeMap<String, String>, Failure> {
-        let listed: Vec<NamedContainer> = self.get_json("/containers/json").await?.unwrap_or_default();
-        let mut names = BTreeMap::new();
-        names.extend(listed.into_iter().filter_map(|one| one.name().map(|name| (one.id, name.to_string()))));
         Ok(names)
     }
 

@@ -125,6 +125,13 @@ pub struct ListedService {
     pub labels: ServiceLabels,
 }
 
+/// Returns a container's name, or else as much of its id as `docker ps` shows.
+#[must_use]
+pub fn name_or_short_id<'a>(containers: &'a [ListedService], id: &'a str) -> &'a str {
+    let name = containers.iter().find(|container| container.id.as_str() == id).and_then(ListedService::name);
+    name.or_else(|| id.get(..12)).unwrap_or(id)
+}
+
 fn labels_or_none<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<ServiceLabels, D::Error> {
     Option::deserialize(deserializer).map(Option::unwrap_or_default)
 }

@@ -6,18 +6,24 @@ use lucia_daemon::clock::shortened_for_tests;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::health::AreaHealth;
 
-use crate::docker::project::ListedService;
+use crate::docker::project::{ListedService, name_or_short_id};
 use crate::host::read;
 use crate::host::root::Root;
 use crate::systemd::{Program, Runner};
+use crate::usage::cgroups::container_id;
 
 /// A kill at night is still shown in the morning.
 const REPORTED_FOR: Duration = Duration::from_secs(24 * 3600);
+/// As many as one read of the journal can name.
+const VICTIMS_MAX: usize = 200;
 
-/// What the journal had when it was last read.
+/// What the journal has had.
 #[derive(Debug, Default)]
 pub struct OomWatch {
-    count: u64,
+    /// The kernel's counter; `None` before the first look.
+    count: Option<u64>,
+    /// Whether the counter has risen, and no new line has come since.
+    lacks_line: bool,
     /// Whether the journal was read again after the counter had stopped, since a line arrives after its kill.
     is_settled: bool,
     /// Each victim and its last kill, the latest first.
@@ -35,17 +41,35 @@ impl OomWatch {
     ) -> AreaHealth {
         let Some(count) = count_kills(root) else { return AreaHealth::default() };
         let (since, mut is_complete) = (now.minus(shortened_for_tests("oom-kill", REPORTED_FOR)), true);
-        if count > 0 && (count != self.count || !self.is_settled) {
+        let former = self.count.replace(count);
+        if count > 0 && (former != Some(count) || !self.is_settled) {
             let lines = runner.read_output_head(&Program::ReadOomKills(since)).await;
+            // A kill during the read may be among the lines already.
+            self.count = count_kills(root).or(self.count);
+            self.lacks_line |= former.is_some_and(|former| former != count);
             is_complete = lines.is_ok();
-            if let Ok(lines) = lines {
-                self.victims = parse_victims(&String::from_utf8_lossy(&lines), root.is_container(), containers);
+            self.is_settled = is_complete && former == self.count;
+            let lines = lines.unwrap_or_default();
+            let found = parse_victims(&String::from_utf8_lossy(&lines), root.is_container(), containers);
+            found.into_iter().rev().for_each(|victim| self.add_victim(victim));
+            // The kernel limits its messages, and a journal need not collect them.
+            if self.is_settled && self.lacks_line {
+                self.add_victim(("a process".to_owned(), now));
             }
-            (self.count, self.is_settled) = (count, is_complete && count == self.count);
         }
         self.victims.retain(|(_, at)| *at >= since);
         let faults = self.victims.iter().map(|(victim, at)| (victim.clone(), format!("was killed at {at}")));
         AreaHealth { is_complete, ..AreaHealth::complete(faults) }
+    }
+
+    /// Earlier victims stay, even if one that is killed again and again has pushed their lines out of view.
+    fn add_victim(&mut self, victim: (String, UnixTime)) {
+        if !self.victims.contains(&victim) {
+            self.victims.retain(|(other, _)| *other != victim.0);
+            self.victims.insert(0, victim);
+            self.victims.truncate(VICTIMS_MAX);
+            self.lacks_line = false;
+        }
     }
 }
 
@@ -85,10 +109,8 @@ fn victim_of_systemd(message: &str, containers: &[ListedService]) -> Option<Stri
 }
 
 fn unit_or_container(cgroup: &str, containers: &[ListedService]) -> Option<String> {
-    let id = cgroup.trim_start_matches("docker-").trim_end_matches(".scope");
-    if id.len() == 64 && id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-        let name = containers.iter().find(|container| container.id.as_str() == id).and_then(ListedService::name);
-        return Some(format!("container {}", name.or_else(|| id.get(..12))?));
+    if let Some(id) = container_id(cgroup) {
+        return Some(format!("container {}", name_or_short_id(containers, id)));
     }
     matches!(cgroup.rsplit_once('.'), Some((_, "service" | "scope"))).then(|| cgroup.to_owned())
 }
@@ -161,6 +183,27 @@ mod tests {
             scratch.put("proc/vmstat", &format!("pgfault 3\noom_kill {count}\n"));
             let found = watch.read_victims(&scratch.root(), &runner, &[], UnixTime::from_secs(now)).await;
             assert_eq!((runner.take_calls().len(), found.faults.count, found.is_complete), expected, "{count} {now}");
+        }
+    }
+
+    #[tokio::test]
+    async fn kill_is_reported_whatever_the_journal_has_lost() {
+        let (scratch, mut watch) = (Scratch::new(), OomWatch::default());
+        let mut outputs = [kill(9, "/", "java"), kill(9, "/", "java")].into_iter();
+        let runner =
+            FakeRunner::new(move |_| ScriptedResult::Output(outputs.next().unwrap_or_else(|| kill(9, "/", "php"))));
+        for (count, expected) in [
+            (0, ""),
+            (1, "java"),
+            (1, "java"),
+            (300, "php, java"),
+            (300, "php, java"),
+            (301, "php, java"),
+            (301, "a process, php, java"),
+        ] {
+            scratch.put("proc/vmstat", &format!("oom_kill {count}\n"));
+            let found = watch.read_victims(&scratch.root(), &runner, &[], UnixTime::from_secs(10)).await;
+            assert_eq!(Vec::from_iter(found.faults.first.iter().map(|fault| fault.name.as_str())).join(", "), expected);
         }
     }
 }

@@ -12,6 +12,7 @@ use crate::systemd::{Program, Runner};
 
 /// The attributes that count sectors which cannot be read. Their numbers mean other things on some SSDs.
 const UNREADABLE: [&str; 2] = ["Current_Pending_Sector", "Offline_Uncorrectable"];
+const GONE: &str = "was failing, and has disappeared";
 
 /// The last answer of each disk: its fault, or none. It stands while the disk sleeps.
 #[derive(Debug, Default)]
@@ -23,17 +24,19 @@ impl SmartWatch {
         let in_sysfs = |disk: &DiskName| root.join("sys/block").join(disk.as_str()).join("device");
         let names = read::sorted_entry_names(&root.join("sys/block"), |_| !root.is_container());
         let disks = Vec::from_iter(names.iter().filter_map(|name| name.parse::<DiskName>().ok()));
-        self.0.retain(|disk, _| disks.contains(disk));
+        // The kernel drops a disk that has died, which must not resolve its alert.
+        self.0.retain(|disk, fault| disks.contains(disk) || fault.is_some());
         for disk in disks.iter().filter(|disk| root.join(SMARTCTL).exists() && !read::is_suspended(&in_sysfs(disk))) {
             let is_ata = read::attribute(&in_sysfs(disk).join("vendor")).is_some_and(|vendor| vendor == "ATA");
-            let output = runner.read_output_head(&Program::ReadSmart { disk: disk.clone(), is_ata }).await;
-            let report = output.ok().and_then(|output| serde_json::from_slice(&output).ok());
+            let output = runner.run(&Program::ReadSmart { disk: disk.clone(), is_ata }).await;
+            let report = output.ok().and_then(|ended| serde_json::from_str(&ended.output).ok());
             if let Some(report) = report.filter(|report| is_answer(report, self.0.contains_key(disk))) {
                 self.0.insert(disk.clone(), find_fault(&report));
             }
         }
-        let faults = self.0.iter().filter_map(|(disk, fault)| Some((disk.to_string(), fault.clone()?)));
-        AreaHealth { is_complete: self.0.len() == disks.len(), ..AreaHealth::complete(faults) }
+        let state = |disk, fault: &String| if disks.contains(disk) { fault.clone() } else { GONE.to_owned() };
+        let faults = self.0.iter().filter_map(|(disk, fault)| Some((disk.to_string(), state(disk, fault.as_ref()?))));
+        AreaHealth { is_complete: disks.iter().all(|disk| self.0.contains_key(disk)), ..AreaHealth::complete(faults) }
     }
 }
 
@@ -99,8 +102,14 @@ mod tests {
             (report(3, None, ""), failing, true),
             (report(4, None, ""), failing, true),
             ("{\"smartctl".to_owned(), failing, true),
+            (String::new(), Some(GONE), true),
             (report(0, Some(true), "0"), None, true),
+            (String::new(), None, true),
         ] {
+            scratch.put("sys/block/sda/size", "1");
+            if text.is_empty() {
+                std::fs::remove_dir_all(scratch.root().join("sys/block/sda")).unwrap();
+            }
             output.replace(text);
             let expected = AreaHealth::complete(fault.map(|fault| ("sda".to_owned(), fault.to_owned())));
             let found = watch.read_disks(&scratch.root(), &runner).await;

@@ -7,10 +7,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use lucia_daemon::clock::shortened_for_tests;
-use lucia_proto::base::json;
-use lucia_proto::base::limits::REPORT_MAX;
-use lucia_proto::node::heartbeat::{Heartbeat, HeartbeatFields};
-use lucia_proto::orders::check_results::{CheckResult, CheckResults, CheckState};
+use lucia_proto::orders::check_results::{CheckResult, CheckState};
 use lucia_proto::orders::{CheckPlan, CheckProbe, OrderId};
 use lucia_proto::owners::checks::CheckVersion;
 use tokio::time::{Instant, sleep_until};
@@ -160,46 +157,4 @@ async fn finish_a_run(checks: &mut [WatchedCheck<'_>]) -> bool {
         Poll::Pending
     })
     .await
-}
-
-/// Adds the results, with as many of their reasons as the heartbeat has room for.
-pub(super) fn attach_checks_that_fit(report: Heartbeat, results: &CheckResults) -> Heartbeat {
-    let attach = |has_reason: &fn(&CheckResult) -> bool| {
-        let shortened =
-            |it: &CheckResult| CheckResult { reason: it.reason.clone().filter(|_| has_reason(it)), ..it.clone() };
-        let mut fields = HeartbeatFields::clone(&report);
-        fields.orders.as_mut()?.checks = Some(results.iter().map(shortened).collect());
-        let full = Heartbeat::try_from(fields).ok()?;
-        (json::to_string(&full).ok()?.len() <= REPORT_MAX).then_some(full)
-    };
-    let choices: [fn(&CheckResult) -> bool; 3] = [|_| true, CheckResult::is_finding, |_| false];
-    choices.iter().filter(|_| !results.is_empty()).find_map(attach).unwrap_or(report)
-}
-
-#[cfg(test)]
-mod tests {
-    use lucia_proto::base::digest::Digest;
-    use lucia_proto::base::limits::{CHECKS_MAX, JSON_DEPTH_MAX};
-    use lucia_proto::base::time::UnixTime;
-
-    use super::*;
-
-    #[test]
-    fn heartbeat_has_room_for_the_state_of_every_check() {
-        let text = include_str!("../../../tests/vectors/heartbeat-minimal.json");
-        let mut fields: HeartbeatFields = json::from_str(text, REPORT_MAX, JSON_DEPTH_MAX).unwrap();
-        fields.orders = json::from_str(r#"{"bundleVersion":1,"rosterVersion":1}"#, 64, 2).ok();
-        for (count, failing, reasons) in [(20, 1, 20), (CHECKS_MAX, 10, 10), (CHECKS_MAX, CHECKS_MAX, 0)] {
-            let result = |number| CheckResult {
-                version: CheckVersion::of(Digest::ZERO, UnixTime::EPOCH),
-                state: if number < failing { CheckState::Critical } else { CheckState::Ok },
-                failures: (number < failing).then_some(3),
-                is_new: number < failing,
-                reason: "x".repeat(200).parse().ok(),
-            };
-            let report = attach_checks_that_fit(fields.clone().try_into().unwrap(), &(0..count).map(result).collect());
-            let sent = report.orders.as_ref().unwrap().checks.as_ref().unwrap();
-            assert_eq!((sent.len(), sent.iter().filter(|result| result.reason.is_some()).count()), (count, reasons));
-        }
-    }
 }

@@ -3,9 +3,11 @@
 use std::time::Duration;
 
 use lucia_daemon::clock::shortened_for_tests;
+use lucia_proto::base::bounded::Text;
 use tokio::time::sleep;
 
 use super::shared::DaemonState;
+use crate::docker::project::ListedService;
 use crate::health::arrays::degraded_arrays;
 use crate::health::oom::OomWatch;
 use crate::health::smart::SmartWatch;
@@ -24,7 +26,12 @@ pub(super) async fn watch_health_forever(runner: &impl Runner, root: &Root, shar
             shared.health.send_modify(|health| health.arrays = degraded_arrays(root));
             let (containers, all) = outside.read_containers(root).await;
             let oom_kills = kills.read_victims(root, runner, &all, shared.clock.now()).await;
-            drop(all);
+            if !all.is_empty() {
+                let named = |it: ListedService| Some((it.id.to_string(), Text::from_str_lossy(it.name()?)?));
+                shared
+                    .container_names
+                    .send_replace(all.into_iter().filter(ListedService::is_running).filter_map(named).collect());
+            }
             shared.health.send_modify(|health| (health.containers, health.oom_kills) = (containers, oom_kills));
             sleep(shortened_for_tests("sample", SAMPLE_EVERY)).await;
         }

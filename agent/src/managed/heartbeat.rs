@@ -38,10 +38,9 @@ use lucia_proto::owners::schedules::SCHEDULES_CHANGED;
 use thiserror::Error;
 use tokio::time::{sleep, timeout};
 
-use super::checks::attach_checks_that_fit;
+use super::fit::attach_what_fits;
 use super::names;
 use super::shared::{AppliedStates, DaemonState};
-use super::updates::attach_updates_that_fit;
 use crate::apt::installed::InstalledWatch;
 use crate::apt::stall;
 use crate::client::reply::LenientReply;
@@ -478,11 +477,11 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
             detail.gaps.take_if(|_| !faults);
             detail.offer.take_if(|_| !faults);
         }
-        let Ok(mut report) = report.inspect_err(unsent) else { return Ok(None) };
-        if checks {
-            report = attach_checks_that_fit(report, &self.shared.check_results.borrow());
+        if let Some(updates) = &mut updates {
+            updates.detail.take_if(|_| !details);
         }
-        Ok(Some(attach_updates_that_fit(report, updates, details)))
+        let results = Some(self.shared.check_results.borrow().clone()).filter(|results| checks && !results.is_empty());
+        Ok(report.inspect_err(unsent).ok().map(|report| attach_what_fits(report, results, updates)))
     }
 
     /// Processes the orders part of a reply and records the outcome. The outcomes in `accepted_report` are not sent again.
@@ -541,6 +540,26 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
             let _ = timeout(pause, self.shared.wake.notified()).await;
             // However often the controller wakes it.
             gap.await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::host::scratch::Scratch;
+
+    #[test]
+    fn policy_hides_the_names_of_kills_and_containers() {
+        let area = || AreaHealth::complete([("secret".to_owned(), "failed".to_owned())]);
+        let health = Health { oom_kills: area(), containers: area(), arrays: area(), disks: area() };
+        for (forbidden, expected) in [
+            (QueryKind::Services, Health { oom_kills: AreaHealth::default(), ..health.clone() }),
+            (QueryKind::Containers, Health { containers: AreaHealth::default(), ..health.clone() }),
+        ] {
+            let queries = [QueryKind::Services, QueryKind::Containers].into_iter().filter(|kind| *kind != forbidden);
+            let policy = Policy { queries: queries.collect(), ..crate::owners::policy::read(&Scratch::new().root()) };
+            assert_eq!(allowed_health(health.clone(), &policy), expected);
         }
     }
 }

@@ -28,6 +28,7 @@
 pub mod certificate;
 mod checks;
 pub mod directory;
+mod fit;
 mod health;
 pub mod heartbeat;
 mod jobs;
@@ -231,6 +232,7 @@ async fn sample_usage_forever(
     let mut has_missed_count = true;
     let mut units = UnitWatch::default();
     loop {
+        sampler.name_containers(&shared.container_names.borrow());
         if let Some(mut readings) = sampler.sample() {
             readings.machine_name = readings.machine_name.map(|name| installed.facts().node_name_for(&name));
             shared.readings.send_replace(Some(readings));
@@ -239,10 +241,9 @@ async fn sample_usage_forever(
             shared.readings.send_modify(|last| last.iter_mut().for_each(|last| last.is_stale = true));
         }
         shared.set_watchdog_deadline("usage", COUNT_WITHIN + SAMPLE_EVERY);
-        let (failed, sampled, _) = tokio::join!(
+        let (failed, sampled) = tokio::join!(
             timeout(COUNT_WITHIN, runner.count_failed_units()),
-            timeout(COUNT_WITHIN, runner.sample_units()),
-            timeout(COUNT_WITHIN, Box::pin(sampler.refresh_container_names()))
+            timeout(COUNT_WITHIN, runner.sample_units())
         );
         let failed = failed.ok().flatten();
         shared

@@ -129,6 +129,8 @@ pub struct DaemonState {
     pub faulty_units: watch::Sender<Option<FaultyUnits>>,
     /// What the health loop has found.
     pub health: watch::Sender<Health>,
+    /// The last names that the health loop got from Docker.
+    pub container_names: watch::Sender<crate::usage::ContainerNames>,
     /// This instance, while heartbeats succeed and the controller accepts requests and results. Republished with each
     /// heartbeat.
     pub contact: watch::Sender<Option<StartId>>,
@@ -181,6 +183,7 @@ impl DaemonState {
             failed_units: watch::Sender::new(Some(0)),
             faulty_units: watch::Sender::new(None),
             health: watch::Sender::default(),
+            container_names: watch::Sender::default(),
             contact: watch::Sender::default(),
             wake: tokio::sync::Notify::new(),
             suspect_removal: tokio::sync::Notify::new(),

@@ -3,10 +3,8 @@
 use std::time::Duration;
 
 use lucia_daemon::backoff::{Backoff, RetryPolicy};
-use lucia_proto::base::json;
-use lucia_proto::base::limits::{REPORT_MAX, UPDATE_PACKAGES_MAX};
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::node::heartbeat::{Heartbeat, HeartbeatFields, Message, UpdateState, Updates};
+use lucia_proto::node::heartbeat::{Message, UpdateState, Updates};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
@@ -90,36 +88,9 @@ async fn run_update_check(runner: &impl Runner, force_refresh: bool) -> UpdateFi
         .map_err(|_| "the check ended without a result; run `lucia-node-agent check-updates` on the node to see why")?
 }
 
-/// Adds as much of the summary as the controller accepts and the report has room for. Never makes a heartbeat fail.
-pub(super) fn attach_updates_that_fit(report: Heartbeat, updates: Option<Updates>, include_details: bool) -> Heartbeat {
-    let report = without_containers_if_too_long(report, updates.as_ref());
-    let Some(mut updates) = updates else { return report };
-    updates.detail = updates.detail.filter(|_| include_details);
-    updates.packages.truncate(UPDATE_PACKAGES_MAX);
-    let attach = |updates| {
-        let full = Heartbeat::try_from(HeartbeatFields { updates: Some(updates), ..(*report).clone() }).ok()?;
-        (json::to_string(&full).ok()?.len() <= REPORT_MAX).then_some(full)
-    };
-    let counts = Updates { packages: Vec::new(), detail: None, ..updates.clone() };
-    [updates, counts].into_iter().find_map(attach).unwrap_or(report)
-}
-
-/// The usage of containers only feeds charts, so it is the first to give way.
-fn without_containers_if_too_long(report: Heartbeat, updates: Option<&Updates>) -> Heartbeat {
-    let mut fields = HeartbeatFields { updates: updates.cloned(), ..(*report).clone() };
-    if json::to_string(&fields).is_ok_and(|text| text.len() <= REPORT_MAX) {
-        return report;
-    }
-    fields.updates = None;
-    if let Some(activity) = fields.usage.as_mut().and_then(|usage| usage.activity.as_mut()) {
-        activity.containers = None;
-    }
-    fields.try_into().unwrap_or(report)
-}
-
 #[cfg(test)]
 mod tests {
-    use lucia_proto::node::updates::Package;
+    use lucia_proto::base::json;
 
     use super::*;
     use crate::host::scratch::Scratch;
@@ -208,43 +179,6 @@ mod tests {
             assert!(timeout(Duration::from_secs(seconds), &mut running).await.is_err());
             let summary = shared.summary.borrow().clone().unwrap();
             assert_eq!(format!("{:?} {}", summary.state, summary.count), expected);
-        }
-    }
-
-    #[test]
-    fn update_summary_never_breaks_a_heartbeat() {
-        let report = serde_json::json!({"nodeId": "0".repeat(32), "purpose": "heartbeat", "hostname": "n1", "osVersion": "x",
-            "uptimeSeconds": 1, "memoryTotalBytes": 1, "memoryAvailableBytes": 1});
-        let report: Heartbeat = serde_json::from_value(report).unwrap();
-        for (letter, count, details, expected) in [
-            ("a", 50, true, Some((50, true))),
-            ("a", 50, false, Some((50, false))),
-            ("語", 50, true, Some((0, false))),
-            ("a", u32::MAX, true, None),
-        ] {
-            let text = || letter.repeat(100).parse().unwrap();
-            let packages = vec![Package { name: text(), current: text(), candidate: text(), security: false }; 50];
-            let sent = attach_updates_that_fit(
-                report.clone(),
-                Some(Updates { count, packages, detail: Some(Box::default()), ..UNCHECKED }),
-                details,
-            );
-            assert_eq!(sent.updates.as_ref().map(|sent| (sent.packages.len(), sent.detail.is_some())), expected);
-        }
-
-        let container =
-            serde_json::json!({"name": "a".repeat(128), "cpuMillicores": 1000, "memoryBytes": 1_000_000_000});
-        let activity = serde_json::json!({"containers": {"count": 64, "first": vec![container; 64]}});
-        let usage =
-            serde_json::from_value(serde_json::json!({"disks": [], "network": [], "activity": activity})).unwrap();
-        let report: Heartbeat = HeartbeatFields { usage, ..(*report).clone() }.try_into().unwrap();
-        for (letter, containers) in [("a", 64), ("é", 0)] {
-            let (name, text) = (letter.repeat(100).parse().unwrap(), || "1".repeat(100).parse().unwrap());
-            let packages = vec![Package { name, current: text(), candidate: text(), security: false }; 50];
-            let sent =
-                attach_updates_that_fit(report.clone(), Some(Updates { count: 50, packages, ..UNCHECKED }), true);
-            let listed = sent.usage.as_ref().unwrap().activity.as_ref().unwrap().listed_containers().len();
-            assert_eq!((sent.updates.as_ref().unwrap().packages.len(), listed), (50, containers));
         }
     }
 }

@@ -2,7 +2,6 @@
 //!
 //! Of a process, only `/proc/PID/stat` is read. Its command line and environment can hold secrets.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use lucia_proto::base::bounded::{Counted, Text};
@@ -12,6 +11,7 @@ use lucia_proto::node::usage::Consumer;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::docker::DockerClient;
+use crate::docker::project::name_or_short_id;
 use crate::host::read;
 use crate::host::root::Root;
 use crate::usage::cgroups::{Cgroup, CgroupTree, IoBytes, per_second, thousandths};
@@ -22,8 +22,6 @@ const PROCESSES_MAX: usize = 32_768;
 const STAT_MAX: u64 = 4096;
 /// `/proc` counts CPU time in hundredths of a second.
 const MICROS_PER_TICK: u64 = 10_000;
-/// The digits of a container's id that `docker ps` shows.
-const SHORT_ID: usize = 12;
 
 /// Each reading has its own time, because a busy machine can interrupt the agent between two of them.
 struct CgroupReading {
@@ -67,16 +65,15 @@ pub(super) async fn sample_top(root: &Root) -> TopLists {
     let processes_before = read_processes(root);
     let (end, engine) = (Instant::now() + SAMPLE, DockerClient::if_running(root));
     // An overloaded engine must not delay the answer, which is needed most at such a time.
-    let names = match engine {
-        Some(engine) => timeout_at(end, engine.names_by_id()).await.ok().and_then(Result::ok).unwrap_or_default(),
-        None => BTreeMap::new(),
+    let listed = match engine {
+        Some(engine) => timeout_at(end, engine.list_containers()).await.ok().and_then(Result::ok).unwrap_or_default(),
+        None => Vec::new(),
     };
     sleep_until(end).await;
     let (mut units, mut containers) = (Vec::new(), Vec::new());
     for (cgroup, before) in cgroups.iter().flatten().zip(&before) {
         if cgroup.is_container {
-            let name = names.get(&cgroup.name).map(String::as_str).or_else(|| cgroup.name.get(..SHORT_ID));
-            containers.extend(name.and_then(|name| measure_cgroup(&tree, cgroup, name, before)));
+            containers.extend(measure_cgroup(&tree, cgroup, name_or_short_id(&listed, &cgroup.name), before));
         } else {
             units.extend(measure_cgroup(&tree, cgroup, &cgroup.name, before));
         }

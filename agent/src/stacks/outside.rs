@@ -38,7 +38,6 @@ impl OutsideWatch {
             !container.labels.is_one_off() && projects.iter().all(|it| it.as_str() != container.labels.project)
         };
         let mut outside = Vec::from_iter(all.iter().filter(is_watched).cloned());
-        outside.sort_by(|one, other| one.name().cmp(&other.name()));
         self.restarts.retain(|id, _| outside.iter().any(|container| container.id == *id));
         mark_crashing(docker, &mut outside, &mut self.restarts).await;
         let is_complete = self.inspect_ended(docker, &outside).await;

@@ -14,10 +14,9 @@ use crate::host::root::Root;
 
 /// The kernel counts in these, whatever a disk's own sectors are.
 const SECTOR_BYTES: u64 = 512;
-/// How often the engine is asked for one container's name. It lists a container only some time after its cgroup appears.
-const LOOKUPS_MAX: u8 = 3;
-/// After this many readings, the engine is asked again, because containers can be renamed.
-const NAMES_VALID_READINGS: u32 = 20;
+
+/// The id and the name of each container that the engine has listed.
+pub type ContainerNames = Vec<(String, Text<1, 128>)>;
 
 /// The counters of the last reading.
 #[derive(Debug, Default)]
@@ -27,16 +26,9 @@ pub(super) struct ActivityCounters {
     io: Option<(IoBytes, usize)>,
     /// For CPU, memory and I/O.
     stalled_micros: [Option<u64>; 3],
-    containers: Vec<ContainerCounter>,
-    readings_since_lookup: u32,
-}
-
-#[derive(Debug)]
-struct ContainerCounter {
-    id: String,
-    name: Option<Text<1, 128>>,
-    lookups: u8,
-    cpu_micros: Option<u64>,
+    /// Each container's id and CPU time.
+    containers: Vec<(String, Option<u64>)>,
+    pub(super) names: ContainerNames,
 }
 
 impl ActivityCounters {
@@ -72,57 +64,32 @@ impl ActivityCounters {
         }
     }
 
-    /// A container is listed from its second reading on, when it has a name and a rate.
+    /// A container is counted at once, and listed when it has a name and a rate.
     fn sample_containers(
         &mut self,
         root: &Root,
         tree: &CgroupTree,
         elapsed: Duration,
     ) -> Option<Counted<Consumer, CONTAINERS_LISTED_MAX>> {
-        let (mut former, mut consumers) = (std::mem::take(&mut self.containers), Vec::new());
+        let (former, mut consumers) = (std::mem::take(&mut self.containers), Vec::new());
         DockerClient::if_running(root)?;
-        self.readings_since_lookup = self.readings_since_lookup.saturating_add(1);
         for cgroup in tree.find_all()?.into_iter().filter(|cgroup| cgroup.is_container) {
             let cpu_micros = tree.cpu_micros(&cgroup);
-            let Some(index) = former.iter().position(|old| old.id == cgroup.name) else {
-                self.containers.push(ContainerCounter { id: cgroup.name, name: None, lookups: 0, cpu_micros });
-                continue;
-            };
-            let old = former.swap_remove(index);
-            consumers.extend(old.name.clone().map(|name| Consumer {
-                name,
-                pid: None,
-                cpu_millicores: old.cpu_micros.zip(cpu_micros).and_then(|(old, new)| thousandths(old, new, elapsed)),
-                memory_bytes: tree.memory_bytes(&cgroup),
-                read_per_second: None,
-                written_per_second: None,
-            }));
-            self.containers.push(ContainerCounter { cpu_micros, ..old });
+            if let Some((_, before)) = former.iter().find(|(id, _)| *id == cgroup.name)
+                && let Some((_, name)) = self.names.iter().find(|(id, _)| *id == cgroup.name)
+            {
+                consumers.push(Consumer {
+                    name: name.clone(),
+                    pid: None,
+                    cpu_millicores: before.zip(cpu_micros).and_then(|(old, new)| thousandths(old, new, elapsed)),
+                    memory_bytes: tree.memory_bytes(&cgroup),
+                    read_per_second: None,
+                    written_per_second: None,
+                });
+            }
+            self.containers.push((cgroup.name, cpu_micros));
         }
-        Some(busiest(consumers))
-    }
-
-    /// The engine's list is long, so it is not fetched for each reading.
-    fn needs_names(&self) -> bool {
-        let is_old = self.readings_since_lookup >= NAMES_VALID_READINGS;
-        self.containers.iter().any(|one| is_old || (one.name.is_none() && one.lookups < LOOKUPS_MAX))
-    }
-
-    fn set_names<'a>(&mut self, name_of: impl Fn(&str) -> Option<&'a str>) {
-        self.readings_since_lookup = 0;
-        for container in &mut self.containers {
-            container.name = name_of(&container.id).and_then(Text::from_str_lossy);
-            container.lookups = container.lookups.saturating_add(1);
-        }
-    }
-
-    pub(super) async fn refresh_names(&mut self, root: &Root) {
-        if self.needs_names()
-            && let Some(engine) = DockerClient::if_running(root)
-            && let Ok(names) = engine.names_by_id().await
-        {
-            self.set_names(|id| names.get(id).map(String::as_str));
-        }
+        Some(Counted { count: self.containers.len().try_into().unwrap_or(u32::MAX), ..busiest(consumers) })
     }
 }
 
@@ -195,34 +162,24 @@ mod tests {
     }
 
     #[test]
-    fn containers_get_their_names_with_few_lookups() {
+    fn containers_are_counted_before_they_are_listed() {
         let (scratch, mut counters) = (Scratch::new(), ActivityCounters::default());
         let (sample, [web, foreign]) = (sampler(&scratch), ["a", "b"].map(|digit| digit.repeat(64)));
         scratch.put("run/docker.pid", &std::process::id().to_string());
         scratch.put("run/docker.sock", "");
         scratch.put("sys/fs/cgroup/cgroup.controllers", "");
-        let mut lookups = Vec::new();
-        for reading in 0..30_u64 {
+        for (reading, name) in (0_u64..).zip([None, None, Some("web"), Some("renamed")]) {
+            counters.names = Vec::from_iter(name.map(|name| (web.clone(), name.parse().unwrap())));
             for id in [&web, &foreign] {
                 let put = |file: &str, text: &str| scratch.put(&format!("sys/fs/cgroup/docker/{id}/{file}"), text);
                 put("cpu.stat", &format!("usage_usec {}\n", reading * 15_000_000));
                 put("memory.current", "9000\n");
                 put("memory.stat", "inactive_file 2000\n");
             }
-            let listed = sample(&mut counters, reading * 30)["containers"]["first"].take();
-            let one = |name: &str| json!([{"name": name, "cpuMillicores": 500, "memoryBytes": 7000}]);
-            let expected = match reading {
-                0 => json!([]),
-                1..=22 => one("web"),
-                _ => one("renamed"),
-            };
-            assert_eq!(listed, expected, "{reading}");
-            if counters.needs_names() {
-                lookups.push(reading);
-                counters.set_names(|id| (id == web).then_some(if reading < 10 { "web" } else { "renamed" }));
-            }
+            let listed =
+                Vec::from_iter(name.map(|name| json!({"name": name, "cpuMillicores": 500, "memoryBytes": 7000})));
+            assert_eq!(sample(&mut counters, reading * 30)["containers"], json!({"count": 2, "first": listed}));
         }
-        assert_eq!(lookups, [0, 1, 2, 22]);
         scratch.put("run/docker.pid", "");
         assert_eq!((sample(&mut counters, 900), counters.containers.len()), (json!({}), 0));
     }

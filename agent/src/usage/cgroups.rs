@@ -126,7 +126,7 @@ impl CgroupTree {
 }
 
 /// Docker's systemd driver names a container's cgroup `docker-ID.scope`, and its other driver `ID`.
-fn container_id(name: &str) -> Option<&str> {
+pub(crate) fn container_id(name: &str) -> Option<&str> {
     let id = name.strip_prefix("docker-").and_then(|rest| rest.strip_suffix(".scope")).unwrap_or(name);
     (id.len() == 64 && id.bytes().all(|byte| byte.is_ascii_hexdigit())).then_some(id)
 }

@@ -41,6 +41,7 @@ mod view;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use lucia_people::diagnosis::disks::ignore_keys;
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::time::Clock;
@@ -314,7 +315,7 @@ impl Parts {
     /// See [`Refusal`]; nothing is changed then.
     pub fn handle_heartbeat(&self, id: &NodeId, call: &NodeCall, from: IpAddr) -> Result<HeartbeatReply, Refusal> {
         let AcceptedHeartbeat { mut reply, orders, caller, at, packages } =
-            self.fleet.handle_heartbeat(id, call, from)?;
+            self.fleet.handle_heartbeat(id, call, from, &ignore_keys(&self.labels.for_node(id)))?;
         if packages.is_some_and(|digest| self.packages.request_list_if_changed(id, digest)) {
             reply.extensions = reply.extensions.with(INSTALLED_PACKAGES, "1");
         }

@@ -8,10 +8,12 @@ use std::fmt;
 use std::ops::RangeInclusive;
 
 use lucia_people::api::history::HistoryPoint;
+use lucia_people::api::labels::LabelKey;
+use lucia_people::diagnosis::disks::is_ignored_by;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::agent::SWAP_PERCENT;
 use lucia_proto::node::heartbeat::HeartbeatFields;
-use lucia_proto::node::usage::{Activity, InterfaceUsage};
+use lucia_proto::node::usage::{Activity, DiskUsage, InterfaceUsage};
 
 use self::named::NamedMeans;
 pub(crate) use self::step::STEP;
@@ -19,20 +21,28 @@ use self::step::used_percent;
 
 /// The members of a [`HistoryPoint`] after its time, in that order.
 const SERIES: usize = 16;
-/// A line ends after this many if the others are unknown, as every line of version 0.4 does.
+/// A line that version 0.4 stored ends after this many.
 const FIRST_SERIES: usize = 9;
 /// Means that wait for the disk: two hours. Beyond that the oldest is dropped.
 const UNWRITTEN_MAX: usize = 24;
 /// Bounds a line's length whatever a node reports.
 const VALUE_MAX: f32 = 1e12;
 
-pub(super) fn fullest_disk_percent(heartbeat: &HeartbeatFields) -> Option<f64> {
-    let disks = heartbeat.usage.as_ref()?.disks.iter();
-    disks.map(|disk| used_percent(disk.total_bytes, disk.available_bytes)).reduce(f64::max)
+/// The disks that none of the `ignored` keys excludes.
+fn watched_disks<'a>(heartbeat: &'a HeartbeatFields, ignored: &'a [LabelKey]) -> impl Iterator<Item = &'a DiskUsage> {
+    heartbeat
+        .usage
+        .iter()
+        .flat_map(|usage| usage.disks.iter())
+        .filter(|disk| !is_ignored_by(ignored, disk.mount.as_str()))
 }
 
-pub(super) fn swap_percent(heartbeat: &HeartbeatFields) -> Option<f64> {
-    heartbeat.extensions.get(SWAP_PERCENT)?.parse::<u8>().ok().filter(|percent| *percent <= 100).map(f64::from)
+pub(super) fn fullest_disk_percent(heartbeat: &HeartbeatFields, ignored: &[LabelKey]) -> Option<f64> {
+    watched_disks(heartbeat, ignored).map(|disk| used_percent(disk.total_bytes, disk.available_bytes)).reduce(f64::max)
+}
+
+pub(crate) fn swap_percent(heartbeat: &HeartbeatFields) -> Option<u32> {
+    heartbeat.extensions.get(SWAP_PERCENT)?.parse().ok().filter(|percent| *percent <= 100)
 }
 
 /// The means of one step. NaN stands for what was not measured.
@@ -44,11 +54,10 @@ pub(crate) struct UsageMean {
 
 impl UsageMean {
     #[expect(clippy::cast_possible_truncation, reason = "precise enough for a chart")]
-    fn from_heartbeat(heartbeat: &HeartbeatFields, at_secs: u64) -> Self {
+    fn from_heartbeat(heartbeat: &HeartbeatFields, ignored: &[LabelKey], at_secs: u64) -> Self {
         let activity = heartbeat.usage.as_ref().and_then(|usage| usage.activity.as_deref());
         let waiting = activity.map(Activity::waiting_permille).unwrap_or_default();
         let [io_wait, cpu_pressure, memory_pressure, io_pressure] = waiting.map(|permille| Some(permille? / 10.0));
-        let disks = || heartbeat.usage.iter().flat_map(|usage| usage.disks.iter());
         let traffic = |rate: fn(&InterfaceUsage) -> u64| {
             heartbeat.usage.as_ref()?.network.iter().map(rate).reduce(u64::saturating_add).map(|sum| sum as f64)
         };
@@ -60,12 +69,12 @@ impl UsageMean {
                 .storage_total_bytes
                 .zip(heartbeat.storage_available_bytes)
                 .map(|(total, available)| used_percent(total, available)),
-            fullest_disk_percent(heartbeat),
-            disks().filter_map(|disk| disk.inodes_percent).max().map(f64::from),
+            fullest_disk_percent(heartbeat, ignored),
+            watched_disks(heartbeat, ignored).filter_map(|disk| disk.inodes_percent).max().map(f64::from),
             traffic(|interface| interface.received_per_second),
             traffic(|interface| interface.sent_per_second),
             heartbeat.cpu_temperature_celsius,
-            swap_percent(heartbeat),
+            swap_percent(heartbeat).map(f64::from),
             activity.and_then(|activity| activity.disk_read_per_second).map(|rate| rate as f64),
             activity.and_then(|activity| activity.disk_written_per_second).map(|rate| rate as f64),
             io_wait,
@@ -123,9 +132,7 @@ impl UsageMean {
 impl fmt::Display for UsageMean {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.at)?;
-        let values = self.rounded_values();
-        let count = if values.iter().skip(FIRST_SERIES).any(Option::is_some) { SERIES } else { FIRST_SERIES };
-        for value in values.into_iter().take(count) {
+        for value in self.rounded_values() {
             f.write_str(",")?;
             value.map_or(Ok(()), |value| value.fmt(f))?;
         }
@@ -184,10 +191,10 @@ pub(crate) struct UnwrittenMeans {
 }
 
 impl UnwrittenMeans {
-    pub(crate) fn add_heartbeat(&mut self, heartbeat: &HeartbeatFields, now: UnixTime) {
+    pub(crate) fn add_heartbeat(&mut self, heartbeat: &HeartbeatFields, ignored: &[LabelKey], now: UnixTime) {
         self.close_finished_interval(Some(now));
         let (at, sums) = self.open.get_or_insert_with(|| (now.secs() / STEP * STEP, SeriesSums::default()));
-        sums.accumulate(&UsageMean::from_heartbeat(heartbeat, *at));
+        sums.accumulate(&UsageMean::from_heartbeat(heartbeat, ignored, *at));
         if let Some(usage) = &heartbeat.usage {
             self.named.add_usage(usage);
         }
@@ -248,11 +255,26 @@ mod tests {
     #[test]
     fn line_has_the_first_series_or_all() {
         let rewritten = |line: &str| UsageMean::parse(line.as_bytes()).map(|mean| mean.to_string());
-        for line in ["300,1,2,3,4,5,6,7,8,9\n", "300,1,,,,,,,,,10,11,12,13,14,15,16.25\n", "300,,,,,,,,,,0,,,,,,\n"] {
+        assert_eq!(rewritten("300,1,2,3,4,5,6,7,8,9\n").as_deref(), Some("300,1,2,3,4,5,6,7,8,9,,,,,,,\n"));
+        for line in ["300,1,,,,,,,,,10,11,12,13,14,15,16.25\n", "300,,,,,,,,,,0,,,,,,\n"] {
             assert_eq!(rewritten(line).as_deref(), Some(line));
         }
         for fields in (0..20).filter(|fields| ![FIRST_SERIES, SERIES].contains(fields)) {
             assert_eq!(rewritten(&format!("300{}\n", ",1".repeat(fields))), None);
+        }
+    }
+
+    #[test]
+    fn excluded_disk_is_not_the_fullest() {
+        let disk = |mount, free: u8| serde_json::json!({"mount": mount, "totalBytes": 100, "availableBytes": free, "inodesPercent": 100 - free});
+        let heartbeat = serde_json::json!({
+            "nodeId": "0".repeat(32), "purpose": "heartbeat", "hostname": "n1", "osVersion": "x", "uptimeSeconds": 1,
+            "memoryTotalBytes": 1, "memoryAvailableBytes": 1, "usage": {"disks": [disk("/", 60), disk("/srv", 1)], "network": []},
+        });
+        let heartbeat = serde_json::from_value(heartbeat).unwrap();
+        for (key, expected) in [("disk.other", 99.0), ("disk.srv", 40.0)] {
+            let point = UsageMean::from_heartbeat(&heartbeat, &[key.parse().unwrap()], 0).to_history_point();
+            assert_eq!([point.fullest_disk_percent, point.inodes_percent], [Some(expected); 2]);
         }
     }
 }

@@ -6,6 +6,7 @@
 use std::collections::VecDeque;
 
 use lucia_people::api::host_api::Sample;
+use lucia_people::api::labels::LabelKey;
 use lucia_proto::base::limits::{SAMPLES_AGE_MAX, SAMPLES_MAX};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::heartbeat::HeartbeatFields;
@@ -68,7 +69,7 @@ pub(crate) struct Samples(VecDeque<PackedSample>);
 
 impl Samples {
     /// Adds a heartbeat's numbers, and drops samples that are over an hour old or beyond the limit.
-    pub(crate) fn add_heartbeat(&mut self, heartbeat: &HeartbeatFields, at: UnixTime) {
+    pub(crate) fn add_heartbeat(&mut self, heartbeat: &HeartbeatFields, ignored: &[LabelKey], at: UnixTime) {
         self.0.retain(|sample| at.since(sample.sampled_at()) <= SAMPLES_AGE_MAX);
         while self.0.len() >= SAMPLES_MAX {
             self.0.pop_front();
@@ -87,8 +88,8 @@ impl Samples {
             celsius: pack_hundredths(heartbeat.cpu_temperature_celsius, i16::MAX),
             gpu: pack_hundredths(heartbeat.gpu_percent, u16::MAX),
             gpu_celsius: pack_hundredths(heartbeat.gpu_temperature_celsius, i16::MAX),
-            fullest_disk: pack_hundredths(fullest_disk_percent(heartbeat), u16::MAX),
-            swap: pack_hundredths(swap_percent(heartbeat), u16::MAX),
+            fullest_disk: pack_hundredths(fullest_disk_percent(heartbeat, ignored), u16::MAX),
+            swap: pack_hundredths(swap_percent(heartbeat).map(f64::from), u16::MAX),
         });
     }
 
@@ -165,13 +166,13 @@ mod tests {
         let start = UnixTime::from_secs(1_000_000);
         let mut samples = Samples::default();
         for at in 0..400 {
-            samples.add_heartbeat(&fields(None), start.plus(Duration::from_secs(10 * at)));
+            samples.add_heartbeat(&fields(None), &[], start.plus(Duration::from_secs(10 * at)));
         }
         let end = start.plus(Duration::from_secs(3990));
         assert_eq!(samples.last_hour(end).len(), SAMPLES_MAX);
         assert!(samples.0.capacity() <= SAMPLES_MAX + STEP);
         assert!(size_of::<PackedSample>() <= 36);
-        samples.add_heartbeat(&fields(None), end.plus(Duration::from_secs(3601)));
+        samples.add_heartbeat(&fields(None), &[], end.plus(Duration::from_secs(3601)));
         assert_eq!(samples.0.len(), 1);
         assert!(samples.last_hour(end.plus(Duration::from_secs(9000))).is_empty());
     }
@@ -182,7 +183,7 @@ mod tests {
         let at = |secs: u64| UnixTime::from_secs(1_200_000 + secs);
         assert_eq!(samples.five_minute_load_means(at(0)), [None; LOADS]);
         for (secs, load) in [(0, Some(9.0)), (300, Some(1.0)), (310, Some(2.0)), (599, None), (3300, Some(0.5))] {
-            samples.add_heartbeat(&fields(load), at(secs));
+            samples.add_heartbeat(&fields(load), &[], at(secs));
         }
         let mut want = [None; LOADS];
         (want[0], want[1], want[11]) = (Some(9.0), Some(1.5), Some(0.5));
@@ -191,7 +192,7 @@ mod tests {
         assert_eq!(samples.five_minute_load_means(at(6900)), want);
         assert_eq!(samples.five_minute_load_means(at(6901)), [None; LOADS]);
         // Samples older than an hour are not drawn.
-        samples.add_heartbeat(&fields(Some(3.0)), at(3600));
+        samples.add_heartbeat(&fields(Some(3.0)), &[], at(3600));
         want = [None; LOADS];
         (want[0], want[10], want[11]) = (Some(1.5), Some(0.5), Some(3.0));
         assert_eq!(samples.five_minute_load_means(at(3600)), want);
@@ -201,8 +202,8 @@ mod tests {
     fn packed_samples_round_trip() {
         let mut samples = Samples::default();
         let now = UnixTime::from_secs(10);
-        samples.add_heartbeat(&fields(Some(1.25)), now);
-        samples.add_heartbeat(&fields(None), now);
+        samples.add_heartbeat(&fields(Some(1.25)), &[], now);
+        samples.add_heartbeat(&fields(None), &[], now);
         let view = samples.last_hour(now);
         assert_eq!((view[0].load_average, view[0].cpu_temperature_celsius), (Some(1.25), Some(-12.5)));
         assert_eq!((view[0].gpu_percent, view[0].gpu_temperature_celsius), (Some(100.0), Some(91.5)));

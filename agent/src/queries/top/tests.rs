@@ -89,14 +89,15 @@ async fn container_has_the_name_that_the_engine_gives() {
     let serve = async {
         let (mut stream, _) = engine.accept().await.unwrap();
         assert!(stream.read(&mut [0; 1024]).await.unwrap() > 0);
-        let body = json!([{"Id": id, "Names": ["/app/link", "/web"], "Command": "secret"}]).to_string();
+        let body =
+            json!([{"Id": id, "Names": ["/app/link", "/web"], "State": "", "Status": "", "Labels": null}]).to_string();
         stream
             .write_all(format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}", body.len()).as_bytes())
             .await
             .unwrap();
     };
-    let (names, ()) = tokio::join!(DockerClient::if_running(&root).unwrap().names_by_id(), serve);
-    assert_eq!(names.unwrap(), [(id, "web".to_owned())].into());
+    let (listed, ()) = tokio::join!(DockerClient::if_running(&root).unwrap().list_containers(), serve);
+    assert_eq!(name_or_short_id(&listed.unwrap(), &id), "web");
 }
 
 #[tokio::test(start_paused = true)]

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 use std::sync::atomic::Ordering;
 
+use lucia_people::api::labels::LabelKey;
 use lucia_people::diagnosis::node_status::OFFLINE_AFTER;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::digest::Digest;
@@ -76,7 +77,7 @@ pub(crate) struct AcceptedHeartbeat {
 }
 
 impl Fleet {
-    /// Handles a heartbeat.
+    /// Handles a heartbeat. The `ignored` keys exclude disks from its history's fullest.
     ///
     /// # Errors
     /// See [`Refusal`]; nothing is changed then.
@@ -85,6 +86,7 @@ impl Fleet {
         id: &NodeId,
         call: &NodeCall,
         from: IpAddr,
+        ignored: &[LabelKey],
     ) -> Result<AcceptedHeartbeat, Refusal> {
         let now = self.clock.now();
         let AuthenticatedNode { entry: node, report: heartbeat, hostname, allowed } = self
@@ -183,8 +185,8 @@ impl Fleet {
         }
         let is_measured = heartbeat.extensions.get(STALE_USAGE).is_none();
         if is_measured {
-            state.samples.add_heartbeat(&heartbeat, now);
-            state.means.add_heartbeat(&heartbeat, now);
+            state.samples.add_heartbeat(&heartbeat, ignored, now);
+            state.means.add_heartbeat(&heartbeat, ignored, now);
         }
         record.last_heartbeat = Some(with_last_known_details(heartbeat, record.last_heartbeat.as_ref()));
         if is_measured {

@@ -15,7 +15,6 @@ use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::journal::MachineRow;
-use lucia_proto::node::agent::SWAP_PERCENT;
 use lucia_proto::node::enrollment::{IdentityRecord, Lineage};
 use lucia_proto::node::heartbeat::{Heartbeat, Updates};
 use lucia_proto::node::liveness::Liveness;
@@ -94,7 +93,7 @@ impl NodeState {
     }
 
     pub(super) fn swap_percent(&self) -> Option<u32> {
-        self.last_heartbeat()?.extensions.get(SWAP_PERCENT)?.parse().ok().filter(|percent| *percent <= 100)
+        crate::store::means::swap_percent(self.last_heartbeat()?)
     }
 
     /// Adds the newest sample and the last heartbeat's disks to the trends, as the diagnosis will see them.

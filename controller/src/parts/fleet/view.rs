@@ -174,7 +174,7 @@ impl Fleet {
                 renames: recent_renames(&journal, id),
                 orders: None,
                 updates: state.package_updates().cloned(),
-                // An older luciactl refuses a member that it does not know here.
+                // It is read from the history and the metrics, and would multiply the size of a list of nodes.
                 usage: heartbeat.and_then(|beat| Some(UsageDetail { activity: None, ..beat.usage.clone()? })),
                 runtime: heartbeat.and_then(RuntimeView::from_heartbeat),
                 has_engine: heartbeat

@@ -44,7 +44,13 @@ pub fn ignore_keys(labels: &Labels) -> Vec<LabelKey> {
 /// Returns whether an owner has excluded this mount of the node.
 #[must_use]
 pub fn is_ignored(node: &NodeLine, mount: &str) -> bool {
-    node.ignored_disks.iter().any(|key| key.as_str() == label_key(mount))
+    is_ignored_by(&node.ignored_disks, mount)
+}
+
+/// Returns whether one of these [`ignore_keys`] excludes this mount.
+#[must_use]
+pub fn is_ignored_by(keys: &[LabelKey], mount: &str) -> bool {
+    keys.iter().any(|key| key.as_str() == label_key(mount))
 }
 
 /// Returns the disks of a heartbeat. Without `usage`, only the root file system is known.

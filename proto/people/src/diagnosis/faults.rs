@@ -82,7 +82,7 @@ pub(super) fn node_faults(node: &NodeLine, faults: Option<&Faults>, updates: Opt
 }
 
 /// A node chooses the name, so only a plain one goes into a command that a person may copy.
-fn plain_or<'a>(name: &'a str, placeholder: &'a str) -> &'a str {
+pub(super) fn plain_or<'a>(name: &'a str, placeholder: &'a str) -> &'a str {
     let is_plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"@:+-_.".contains(&byte));
     if is_plain && name.starts_with(|c: char| c.is_ascii_alphanumeric()) { name } else { placeholder }
 }

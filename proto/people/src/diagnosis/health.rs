@@ -1,8 +1,10 @@
 //! The words for out-of-memory kills, containers outside stacks, arrays and disks.
 
-use lucia_proto::base::names::{ContainerName, Hostname};
+use lucia_proto::base::names::Hostname;
 use lucia_proto::base::text::{escape, pluralize};
 use lucia_proto::node::health::{HealthArea, HealthFault};
+
+use super::faults::plain_or;
 
 pub(super) fn summarize(area: HealthArea, fault: &HealthFault) -> String {
     let (name, state) = (escape(fault.name.as_str()), escape(fault.state.as_str()));
@@ -26,8 +28,7 @@ pub(super) fn summarize_more(area: HealthArea, count: u32) -> String {
 
 pub(super) fn describe(area: HealthArea, fault: &HealthFault, node: &Hostname) -> String {
     let (name, state) = (escape(fault.name.as_str()), escape(fault.state.as_str()));
-    // A node chooses the name, so only a plain one goes into a command that a person may copy.
-    let plain = if name.parse::<ContainerName>().is_ok() { name.as_str() } else { "NAME" };
+    let plain = plain_or(&name, "NAME");
     match area {
         HealthArea::OomKills => format!(
             "{name} {state} for lack of memory. Give it more, or have it use less. See the details with `luciactl logs \
@@ -43,7 +44,7 @@ pub(super) fn describe(area: HealthArea, fault: &HealthFault, node: &Hostname) -
         ),
         HealthArea::Disks => format!(
             "its disk {name} {state}. Check your backups, and replace it. For the details, run on the node: smartctl -a \
-             /dev/{plain}"
+             /dev/{plain}. If you have removed it, clear this with: systemctl restart lucia-node-agent"
         ),
     }
 }
