@@ -30,8 +30,8 @@ const HEAD: &str = "\
 # anyway, run `lucia-node-agent policy allow KIND` afterwards.
 #
 # Unlisted kinds follow `default`, or are forbidden if it is not set. If this file is unreadable, not owned by root or
-# writable by others, new orders are refused. If it is missing, the kinds of version 0.1 are allowed. Changes apply from
-# the next order, without a restart. Use `lucia-node-agent policy` to show or change it.
+# writable by others, new orders are refused. If it is missing, only ssh-key, clone-decision and remove-identity are allowed.
+# Changes apply from the next order, without a restart. Use `lucia-node-agent policy` to show or change it.
 ";
 
 const QUERIES_HEAD: &str = "
