@@ -128,7 +128,7 @@ fn describe_tls_error(error: &io::Error) -> &'static str {
     match classify_error(error) {
         TlsFailure::Time => "the certificate has expired, or is not valid yet",
         TlsFailure::Certificate if certificate_defect(error).is_some() => {
-            "the certificate is marked as a CA or lists no names, and this node does not trust it"
+            "the certificate is self-signed or lists no names, and this node does not trust it"
         }
         TlsFailure::Certificate => "the certificate is for another name, or from a CA that this node does not trust",
         TlsFailure::NameRefused => "the server has no certificate for this name",

@@ -347,6 +347,8 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
     fn next_delay(&mut self, since_boot: Duration) -> Duration {
         let mut inbox = self.inbox.borrow_mut();
         if inbox.take_new_outcome_flag() {
+            // A new order needs a new answer from the worker, however long the last one has taken.
+            self.backoff.reset();
             FOLLOW_UP_GAP
         } else if inbox.jobs_need_worker_time(since_boot) {
             self.backoff.next_delay(AWAITING_TIME, None)
@@ -558,7 +560,8 @@ mod tests {
             (QueryKind::Containers, Health { containers: AreaHealth::default(), ..health.clone() }),
         ] {
             let queries = [QueryKind::Services, QueryKind::Containers].into_iter().filter(|kind| *kind != forbidden);
-            let policy = Policy { queries: queries.collect(), ..crate::owners::policy::read(&Scratch::new().root()) };
+            let mut policy = crate::owners::policy::read(&Scratch::new().root());
+            policy.queries = queries.collect();
             assert_eq!(allowed_health(health.clone(), &policy), expected);
         }
     }

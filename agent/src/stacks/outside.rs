@@ -54,12 +54,16 @@ impl OutsideWatch {
 
     /// Returns whether the end of each is known now.
     async fn inspect_ended(&mut self, docker: DockerClient<'_>, containers: &[ListedService]) -> bool {
-        let ended = Vec::from_iter(containers.iter().filter(|it| it.exit_code().is_some_and(|code| code != 0)));
+        // One whose first start has failed stays `created`.
+        let is_created = |container: &ListedService| container.state == "created";
+        let ended = Vec::from_iter(
+            containers.iter().filter(|it| is_created(it) || it.exit_code().is_some_and(|code| code != 0)),
+        );
         self.ends.retain(|id, _| ended.iter().any(|container| container.id == *id));
         // One that has just ended may have run again since the last round.
-        let is_due =
-            |container: &&&ListedService| container.status.contains("second") || !self.ends.contains_key(&container.id);
-        for container in Vec::from_iter(ended.iter().filter(is_due).take(INSPECTED_MAX)) {
+        let (known, new): (Vec<&ListedService>, Vec<_>) = ended.iter().partition(|it| self.ends.contains_key(&it.id));
+        let again = known.into_iter().filter(|it| is_created(it) || it.status.contains("second"));
+        for container in new.into_iter().chain(again).take(INSPECTED_MAX) {
             let Ok(Ok(found)) = timeout(INSPECT_LIMIT, docker.inspect_service(&container.id)).await else { break };
             self.ends.insert(container.id.clone(), found.as_ref().and_then(cause_of_death));
         }
@@ -75,7 +79,7 @@ fn cause_of_death(container: &ServiceContainer) -> Option<String> {
     let is_shell = container.config.open_stdin;
     if !state.error.is_empty() {
         Some("did not start".to_owned())
-    } else if is_stopped || is_shell {
+    } else if is_stopped || is_shell || state.exit_code == 0 {
         None
     } else if state.oom_killed {
         Some("was killed for lack of memory".to_owned())
@@ -97,6 +101,7 @@ mod tests {
             (139, "on-failure", "", Some("exited with code 139")),
             (137, "no", "oom", Some("was killed for lack of memory")),
             (128, "always", "error", Some("did not start")),
+            (0, "no", "", None),
             (137, "no", "", None),
             (143, "on-failure", "", None),
             (1, "unless-stopped", "", None),

@@ -12,11 +12,12 @@ use lucia_people::api::alerts::{AlertNode, AlertsView, UnsentAlert};
 use lucia_people::api::connector::{FleetSnapshot, NODE_FINDINGS_MAX, NodeSnapshot};
 use lucia_people::api::host_api::{Message, NodeLine, NodeView, NodesView, OnboardingView, PendingRemoval};
 use lucia_people::api::join_tokens::JoinTokensView;
-use lucia_people::api::mutes::Mute;
+use lucia_people::api::mutes::{AlertSelector, Mute};
 use lucia_people::api::thresholds::AppliedThreshold;
 use lucia_people::diagnosis::disks::ignore_keys;
 use lucia_people::diagnosis::usage::{current_value, watched_levels};
 use lucia_people::diagnosis::{Diagnosis, DiagnosisInput, Finding, describe_removed_node, refused_orders_by_node};
+use lucia_proto::base::bounded::List;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::Hostname;
@@ -27,6 +28,11 @@ use super::Parts;
 use super::fleet::{RowWithReport, ServerRow};
 use super::orders::RebootJob;
 use crate::refusal::Refusal;
+
+/// Findings for which each node has room, whatever the others report.
+const OWN_FINDINGS: usize = 16;
+/// Further ones, for the whole fleet. They must not make its snapshot too large to be read.
+const SHARED_FINDINGS: usize = 4096;
 
 /// What needs attention in the whole fleet, and what each node reports.
 #[derive(Debug)]
@@ -233,16 +239,19 @@ impl Parts {
         let now = self.clock.now();
         let drafts = self.orders.list_matching(|_, head| now.since(head.issued_at) < FAILURE_SHOWN_FOR);
         let failed = failed_jobs_by_node(&drafts, now);
+        let mut shared_room = SHARED_FINDINGS;
         let node = |row: ServerRow| {
             let (line, updates) = (&row.line, row.software.as_ref().map(|software| &software.updates));
             let notices = notices(line, updates, failed.get(&line.node_id).map_or(&[], Vec::as_slice));
             // Of a node that has gone silent, only the end of its certificate is known.
             let is_silent = line.state == Liveness::Stale && line.last_seen_at.is_some();
             let diagnosis = row.diagnose(now);
-            let mut findings = diagnosis_findings(line, &diagnosis)
+            let mut findings: Vec<_> = diagnosis_findings(line, &diagnosis)
                 .chain(notices)
-                .filter(|it| !is_silent || it.name == AlertKind::CertificateExpired.name());
-            let listed = findings.by_ref().take(NODE_FINDINGS_MAX).collect();
+                .filter(|it| !is_silent || it.name == AlertKind::CertificateExpired.name())
+                .collect();
+            let muted_alerts: List<_, _> = line.mutes.iter().filter_map(|mute| mute.only.clone()).collect();
+            let unlisted = split_off_unlisted(&mut findings, &muted_alerts, &mut shared_room);
             // A finding that does not fit has not ended.
             let mut undetermined =
                 undetermined_kinds(line, row.sample.as_ref(), row.usage.as_ref(), updates, &diagnosis);
@@ -250,16 +259,16 @@ impl Parts {
                 undetermined.extend([AlertKind::CheckFailed, AlertKind::CheckWarning]);
             }
             let undetermined: BTreeSet<_> =
-                undetermined.into_iter().map(AlertKind::name).chain(findings.map(|it| it.name)).collect();
+                undetermined.into_iter().map(AlertKind::name).chain(unlisted.into_iter().map(|it| it.name)).collect();
             let snapshot = NodeSnapshot {
-                findings: listed,
+                findings: findings.into_iter().collect(),
                 undetermined: undetermined.into_iter().collect(),
                 labels: self.labels.for_node(&line.node_id),
                 state: line.state,
                 last_seen_at: line.last_seen_at,
                 frozen: line.frozen,
                 muted: line.muted_until.is_some(),
-                muted_alerts: line.mutes.iter().filter_map(|mute| mute.only.clone()).collect(),
+                muted_alerts,
                 address: line.address,
                 local_address: row.interface.as_ref().map(|interface| interface.address),
                 mac_address: row.interface.as_ref().and_then(|interface| interface.mac_address.clone()),
@@ -277,5 +286,45 @@ impl Parts {
             .chain(schedule_findings(&self.orders.schedules_view()))
             .chain(site_findings(&self.onboarding_view(), &drafts));
         FleetReadings { site_findings: site.collect(), nodes: self.server_rows().into_iter().map(node).collect() }
+    }
+}
+
+/// Removes the findings for which there is no room: muted ones first, and then the least severe.
+fn split_off_unlisted(
+    findings: &mut Vec<AlertFinding>,
+    muted: &[AlertSelector],
+    shared_room: &mut usize,
+) -> Vec<AlertFinding> {
+    let listed = findings.len().min(NODE_FINDINGS_MAX).min(OWN_FINDINGS + *shared_room);
+    if listed < findings.len() {
+        findings.sort_by_key(|it| (muted.iter().any(|only| it.is_selected_by(only)), Reverse(it.severity)));
+    }
+    *shared_room -= listed.saturating_sub(OWN_FINDINGS);
+    findings.split_off(listed)
+}
+
+#[cfg(test)]
+mod tests {
+    use lucia_proto::base::limits::CHECKS_MAX;
+
+    use super::*;
+
+    #[test]
+    fn every_check_alerts_and_the_least_urgent_give_way() {
+        let finding = |kind, number: usize| AlertFinding::new(kind, Some(&number.to_string()), "a", "b").unwrap();
+        let warnings = (0..20).map(|number| finding(AlertKind::DiskFull, number));
+        let all = Vec::from_iter(warnings.chain((0..CHECKS_MAX).map(|number| finding(AlertKind::CheckFailed, number))));
+        // The mute and the room; then the warnings and checks that are listed, and the room that is left.
+        for (muted, mut room, expected) in [
+            ("offline", SHARED_FINDINGS, (20, CHECKS_MAX, SHARED_FINDINGS + OWN_FINDINGS - all.len())),
+            ("offline", 4, (0, 20, 0)),
+            ("check-failed", 0, (16, 0, 0)),
+        ] {
+            let mut listed = all.clone();
+            let unlisted = split_off_unlisted(&mut listed, &[muted.parse().unwrap()], &mut room);
+            let count = |kind: AlertKind| listed.iter().filter(|it| it.name == kind.name()).count();
+            assert_eq!((count(AlertKind::DiskFull), count(AlertKind::CheckFailed), room), expected);
+            assert_eq!(listed.len() + unlisted.len(), all.len());
+        }
     }
 }

@@ -14,7 +14,8 @@ checked_text! {
 
 checked_text! {
     /// The URL of an HTTP check. All but its [origin](CheckUrl::origin) may hold secrets.
-    CheckUrl, BadCheckUrl, "an http:// or https:// URL of up to 2048 ASCII characters, without spaces, backslashes or #",
+    CheckUrl, BadCheckUrl, "an http:// or https:// URL of up to 2048 ASCII characters, without spaces, backslashes or #, \
+        and with / and ? in a password, and @ after the host, percent-encoded",
     |text| parse_url(text).is_some()
 }
 
@@ -70,7 +71,14 @@ fn parse_url(text: &str) -> Option<UrlParts<'_>> {
     let (start, target) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
     let (credentials, authority) = start.rsplit_once('@').map_or((None, start), |(user, host)| (Some(user), host));
     let server = parse_server(authority, Some(if is_https { 443 } else { 80 }))?;
-    rest.bytes().all(is_plain).then_some(UrlParts { is_https, credentials, authority, server, target })
+    // A later @ may end a password, whose start would then pass for the host, which viewers see.
+    (rest.bytes().all(is_plain) && !target.contains('@')).then_some(UrlParts {
+        is_https,
+        credentials,
+        authority,
+        server,
+        target,
+    })
 }
 
 impl HostAndPort {
@@ -105,7 +113,7 @@ mod tests {
         for (text, origin, host, port, target) in [
             ("https://shop.example.org", "https://shop.example.org", "shop.example.org", 443, ""),
             ("http://a:b@c@10.0.0.1:81/x?key=1", "http://10.0.0.1:81", "10.0.0.1", 81, "/x?key=1"),
-            ("http://[::1]?to=a@b/c", "http://[::1]", "::1", 80, "?to=a@b/c"),
+            ("http://[::1]?to=a%40b/c", "http://[::1]", "::1", 80, "?to=a%40b/c"),
         ] {
             let url: CheckUrl = text.parse().unwrap();
             assert_eq!(url.origin(), origin);
@@ -117,7 +125,7 @@ mod tests {
     fn ambiguous_addresses_are_refused() {
         let long = format!("http://a/{}", "x".repeat(URL_BYTES_MAX));
         let urls = "a ftp://a HTTP://a http:// http://a:0 http://a:+1 http://a:65536 http://a: http://[a] http://[::1]x \
-                    http://a\\@b http://a#b http://a/\u{e4} http://a/\r\nX:1 http://u:p/w@a http://-a";
+                    http://a\\@b http://a#b http://a/\u{e4} http://a/\r\nX:1 http://u:p/w@a http://u:1/w@a http://u:p@s?w@a http://-a";
         for text in urls.split(' ').chain(["http://a/b c", &long]) {
             assert!(text.parse::<CheckUrl>().is_err(), "{text:?}");
         }

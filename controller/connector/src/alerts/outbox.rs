@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use lucia_people::api::alerts::findings::AlertFinding;
-use lucia_people::api::alerts::kinds::AlertKind;
+use lucia_people::api::alerts::kinds::{AlertKind, Severity};
 use lucia_people::api::alerts::{Alert, Notification, NotificationKind, ReceiverName, ReceiverStatus};
 use lucia_proto::base::bounded::{Counted, Text};
 use lucia_proto::base::digest::Digest;
@@ -18,6 +18,8 @@ use crate::peer::PeerError;
 use crate::peer::outage::RETRY;
 
 const PER_HOUR_MAX: usize = 30;
+/// Beyond the hour's limit, a message with a critical problem is sent after this pause.
+const CRITICAL_PAUSE: Duration = Duration::from_secs(300);
 const HOUR: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(86_400);
 pub(crate) const DROP_AFTER: Duration = DAY;
@@ -143,6 +145,15 @@ impl Outbox {
         self.attempts_within_hour(now) >= PER_HOUR_MAX || self.is_paced(0, now)
     }
 
+    /// Warnings and recoveries must not silence a critical alert for an hour.
+    fn may_exceed_limit(&self, now: UnixTime) -> bool {
+        let is_urgent = |alert: &Alert| alert.finding.severity == Severity::Critical && alert.ended_at.is_none();
+        let mut waiting = self.queue.iter().filter(|message| !self.is_refused(message.id));
+        waiting.any(|message| message.notification.data.first.iter().any(is_urgent))
+            && !self.is_paced(0, now)
+            && self.sent.back().max(self.failed.back()).is_none_or(|at| now.since(*at) >= CRITICAL_PAUSE)
+    }
+
     pub(super) fn push(&mut self, receiver: &ReceiverName, kind: NotificationKind, alerts: Vec<Alert>, now: UnixTime) {
         if let Some(digest) = self.queue.back_mut().filter(|last| Some(last.id) == self.growing_digest) {
             return add_to_digest(&mut digest.notification, alerts);
@@ -183,7 +194,7 @@ impl Outbox {
 
     /// Returns the message to send now. While it `is_paused`, that can only be a test.
     pub(super) fn begin_attempt(&mut self, is_paused: bool, now: UnixTime) -> Option<Message> {
-        if self.is_at_limit(now) {
+        if self.is_at_limit(now) && !self.may_exceed_limit(now) {
             return None;
         }
         self.remove_superseded_alerts();

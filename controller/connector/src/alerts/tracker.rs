@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use lucia_people::api::alerts::kinds::{AlertKind, AlertName, Severity};
 use lucia_people::api::alerts::{Alert, Notification, ReceiverName};
-use lucia_people::api::connector::SITE_FINDINGS_MAX;
+use lucia_people::api::connector::{NODE_FINDINGS_MAX, SITE_FINDINGS_MAX};
 use lucia_people::text::name_order::natural_sort_key;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::MACHINES_MAX;
@@ -18,7 +18,7 @@ use super::conditions::{Condition, Delays, Observation, TOGETHER_WITHIN};
 /// This many alerts of one name share a message.
 pub(super) const GROUP_MIN: usize = 5;
 /// Beyond these, only critical alerts are tracked, so that no node and no controller can fill the memory.
-const PER_NODE_MAX: usize = 24;
+const PER_NODE_MAX: usize = NODE_FINDINGS_MAX + 8;
 const NOT_CRITICAL_MAX: usize = 2 * MACHINES_MAX;
 const TRACKED_MAX: usize = NOT_CRITICAL_MAX + MACHINES_MAX + SITE_FINDINGS_MAX;
 

@@ -401,6 +401,20 @@ fn beyond_thirty_an_hour_messages_arrive_as_a_digest() {
 }
 
 #[test]
+fn critical_alert_does_not_wait_for_the_hours_end() {
+    let mut world = AlertWorld::new(33);
+    for index in 0..32 {
+        world.set_problem(index, Some(AlertKind::DiskFull));
+        world.run(65);
+    }
+    world.run(6 * MINUTE);
+    assert_eq!(world.sent.len(), 30);
+    world.set_problem(32, Some(AlertKind::CheckFailed));
+    assert_eq!(world.run(4 * MINUTE).len(), 1);
+    assert_eq!(world.sent[30].2.notification.data.first[0].finding.name, AlertKind::CheckFailed.name());
+}
+
+#[test]
 fn public_ntfy_stays_within_its_quota_and_is_never_silent() {
     for receivers in [&[("phone", "")][..], &[("phone", ""), ("tablet", "")]] {
         let mut world = AlertWorld::with_receivers(4, receivers);
@@ -599,7 +613,7 @@ fn receiver_learns_the_truth_after_any_sequence_of_faults() {
 
         let mut latest = BTreeMap::new();
         for (_, at, message) in &world.sent {
-            assert!(world.sent.iter().filter(|(_, other, _)| (*at..at + HOUR).contains(other)).count() <= 30);
+            assert!(world.sent.iter().filter(|(_, other, _)| (*at..at + HOUR).contains(other)).count() <= 30 + 12);
             for alert in message.notification.data.first.iter() {
                 let word = (alert.since, alert.ended_at.is_some(), alert.id);
                 assert!(latest.insert(problem_key(alert), word) < Some(word), "late or repeated: {alert:?}");

@@ -229,6 +229,10 @@ async fn mute(session: &Session, nodes: &NodeChoice, only: Vec<AlertSelector>, s
             }
         }
     }
+    let has_subject = |view: &&MuteView| view.only.as_ref().is_some_and(|only| only.name_and_subject().1.is_some());
+    if seconds > 0 && views.iter().any(|view| has_subject(&view)) {
+        note_unmatched_mutes(&session.client.call(PeopleCall::Alerts, &"").await?, views.iter().filter(has_subject));
+    }
     let line = |view: &MuteView| {
         let only = view.only.as_ref().map(|only| format!("{} on ", escape(only.as_str()))).unwrap_or_default();
         match view.until {
@@ -237,6 +241,17 @@ async fn mute(session: &Session, nodes: &NodeChoice, only: Vec<AlertSelector>, s
         }
     };
     session.out.print(&as_list("nodes", &views), || views.iter().map(line).collect())
+}
+
+/// A subject cannot be checked, since a mute may come before its problem. So a typo at least gets a note.
+fn note_unmatched_mutes<'a>(alerts: &AlertsView, mutes: impl Iterator<Item = &'a MuteView>) {
+    let (open, _) = alerts.open_alerts();
+    for (hostname, only) in mutes.filter_map(|mute| Some((&mute.hostname, mute.only.as_ref()?))) {
+        let is_of_node = |alert: &&AlertRow<'_>| alert.node.is_some_and(|node| node.hostname == *hostname);
+        if !open.iter().filter(is_of_node).any(|alert| alert.finding.is_selected_by(only)) {
+            print_note(&format!("{hostname} has no alert {} now; check the spelling.", escape(only.as_str())));
+        }
+    }
 }
 
 fn format_open_alerts(view: &AlertsView, screen: Screen) -> String {

@@ -8,13 +8,16 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use lucia_people::api::calls::PeopleCall;
 use lucia_people::api::checks::{CheckDay, CheckLine, CheckOnNode, ChecksView, describe_availability};
+use lucia_people::api::owner_api::DraftView;
 use lucia_people::text::table::{Screen, Tone, plain_cell, render_table};
 use lucia_people::text::update_text::describe_unlisted_count;
 use lucia_proto::base::text::format_duration;
 use lucia_proto::orders::check_results::CheckState;
 use lucia_proto::owners::checks::CheckName;
+use lucia_proto::pki::key::VerificationCode;
 
 use self::change::{AddCheckArgs, CheckChangeError};
+use crate::orders::sign;
 use crate::output::text::{push_field, push_optional_field};
 use crate::problem::Failure;
 use crate::session::Session;
@@ -39,7 +42,9 @@ enum CheckVerb {
     #[command(after_help = "Example:\n  luciactl checks list")]
     List,
     /// Show a check's last result on each node, and the days on which it was down.
-    #[command(after_help = "Example:\n  luciactl checks show shop")]
+    ///
+    /// With -o wide, it also shows the whole URL or script.
+    #[command(after_help = "Examples:\n  luciactl checks show shop\n  luciactl checks show shop -o wide")]
     Show {
         /// The check.
         name: CheckName,
@@ -69,11 +74,20 @@ pub(super) async fn run_checks(session: &Session, args: ChecksArgs) -> Result<()
         CheckVerb::Show { name } => {
             let view = fetch().await?;
             let line = view.checks.iter().find(|line| line.name == name).ok_or(CheckChangeError::Unknown(name))?;
-            session.out.print(line, || format_check(line))
+            let signed = if session.out.wide { format_order(session, &line.code).await? } else { String::new() };
+            session.out.print(line, || format_check(line) + &signed)
         }
         CheckVerb::Add(args) => change::add(session, &args, format_nodes).await,
         CheckVerb::Remove { name, yes } => change::remove(session, name, yes).await,
     }
+}
+
+/// All that the check's order says, which can include a password.
+async fn format_order(session: &Session, code: &VerificationCode) -> Result<String, Failure> {
+    let me = session.require_owner("reading a check's order")?;
+    let view: DraftView = session.client.call(PeopleCall::Draft, code).await?;
+    let lines = sign::parse_and_check_draft(&view.draft, code, &me.fleet_digest())?.description().body;
+    Ok(format!("\nIts order:\n  {}\n", lines.join("\n  ")))
 }
 
 fn format_interval(line: &CheckLine) -> String {

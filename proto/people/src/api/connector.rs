@@ -20,8 +20,8 @@ use crate::api::mutes::{AlertSelector, MUTED_ALERTS_MAX};
 
 /// The largest body of `ConnectorReport`, in bytes. It fits two records for each node of the largest fleet.
 pub const CONNECTOR_REPORT_MAX: usize = 2 * MACHINES_MAX * 256;
-/// The maximum number of findings of one node.
-pub const NODE_FINDINGS_MAX: usize = 16;
+/// The maximum number of findings of one node: one for each check, and its other problems.
+pub const NODE_FINDINGS_MAX: usize = lucia_proto::base::limits::CHECKS_MAX + 100;
 /// More than there are kinds of alert. One that is missing from a list of undetermined ones would be closed.
 const ALERT_KINDS_MAX: usize = 128;
 const _: () = assert!(AlertKind::ALL.len() <= ALERT_KINDS_MAX);

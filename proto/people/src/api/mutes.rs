@@ -35,8 +35,14 @@ impl AlertSelector {
     /// Returns whether it covers the alert with this name and subject.
     #[must_use]
     pub fn matches(&self, name: &str, subject: Option<&str>) -> bool {
-        let own = self.name_and_subject();
-        own == (name, None) || own == (name, subject)
+        let (own_name, own) = self.name_and_subject();
+        // As elsewhere, a service needs no suffix, and a directory may end with a slash.
+        let is_meant = |own: &str, subject: &str| {
+            subject == own || subject.strip_suffix(".service") == Some(own) || own.strip_suffix('/') == Some(subject)
+        };
+        // A check alerts under either name, as its state changes.
+        let is_named = own_name == name || (own_name, name) == ("check-failed", "check-warning");
+        is_named && own.is_none_or(|own| subject.is_some_and(|subject| is_meant(own, subject)))
     }
 }
 
@@ -65,5 +71,36 @@ impl Mute {
     #[must_use]
     pub fn describe_alerts(&self) -> String {
         self.only.as_ref().map_or_else(|| "all alerts".to_owned(), |only| escape(only.as_str()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::alerts::kinds::AlertKind;
+
+    #[test]
+    fn subject_matches_as_people_type_it() {
+        for (selector, subject, expected) in [
+            ("a", Some("x"), true),
+            ("a:x", None, false),
+            ("b:x", Some("x"), false),
+            ("a:x", Some("x.service"), true),
+            ("a:x", Some("x.timer"), false),
+            ("a:/srv/", Some("/srv"), true),
+            ("a:/", Some("/"), true),
+            ("a:/srv", Some("/srv/data"), false),
+        ] {
+            assert_eq!(
+                selector.parse::<AlertSelector>().unwrap().matches("a", subject),
+                expected,
+                "{selector} {subject:?}"
+            );
+        }
+        let covers = |muted: AlertKind, other: AlertKind| {
+            format!("{muted}:shop").parse::<AlertSelector>().unwrap().matches(other.name().as_str(), Some("shop"))
+        };
+        assert!(covers(AlertKind::CheckFailed, AlertKind::CheckWarning));
+        assert!(!covers(AlertKind::CheckWarning, AlertKind::CheckFailed));
     }
 }

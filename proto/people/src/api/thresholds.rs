@@ -146,7 +146,12 @@ impl Threshold {
             return Ok(Self { measure, level: None, seconds: 0 });
         }
         let (level, duration) = text.split_once('/').map_or((text, None), |(level, span)| (level, Some(span)));
-        let level = level.parse().ok().filter(|level| (1..=measure.level_max()).contains(level));
+        let level = level
+            .strip_suffix('%')
+            .unwrap_or(level)
+            .parse()
+            .ok()
+            .filter(|level| (1..=measure.level_max()).contains(level));
         let level = level.ok_or(BadThreshold::Level(measure))?;
         let seconds = duration.map_or_else(
             || Some(measure.usual_seconds()),

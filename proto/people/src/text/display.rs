@@ -68,6 +68,9 @@ pub fn describe_refusal_fix(refused: OrderCode, kind: OrderKind, order: &Verific
     let kinds = match (refused, kind) {
         // The refusal does not say which of the two rules applied.
         (OrderCode::KindForbidden, OrderKind::CloneDecision) => "clone-decision remove-identity",
+        (OrderCode::KindForbidden, OrderKind::Check) => {
+            return "luciactl checks show says what the policy must allow; then add the check again".to_owned();
+        }
         (OrderCode::NotPossible, OrderKind::CloneDecision) => {
             return "if the node is still frozen, decide again with its current start id; otherwise no new order is needed".to_owned();
         }

@@ -15,9 +15,10 @@ use lucia_proto::base::limits::{
 };
 use lucia_proto::base::text::parse_duration;
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::orders::addresses::{CheckUrl, HostAndPort};
+use lucia_proto::orders::addresses::{BadCheckUrl, HostAndPort};
 use lucia_proto::orders::{
-    BadScript, Body, CheckOrder, CheckPlan, CheckProbe, CheckUser, HttpProbe, OrderKind, Script, ScriptProbe,
+    BadScript, Body, CheckOrder, CheckPlan, CheckProbe, CheckUser, HttpProbe, Interpreter, OrderKind, Script,
+    ScriptProbe,
 };
 use lucia_proto::owners::checks::{CheckName, CheckVersion};
 use lucia_proto::pki::key::VerificationCode;
@@ -26,7 +27,7 @@ use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
 use crate::client::{Client, OwnerIdentity};
-use crate::commands::scripts::{choose_interpreter, read_script};
+use crate::commands::scripts::{choose_interpreter, parse_interpreter, read_script};
 use crate::orders::follow::NOT_DONE;
 use crate::orders::job_targets::{JobOptions, JobTargets};
 use crate::orders::schedule::{DELIVERY_WAIT, draft_for_nodes, next_issue_time, wait_for_worker};
@@ -49,6 +50,7 @@ problems! {
     pub(super) enum CheckChangeError {
         Unknown(name: CheckName) = "not_found", NOT_FOUND, ["there is no check {name}"], ["see luciactl checks"];
         Unequal = "", USAGE, ["--label: a check takes only KEY=VALUE, and each key once"], ["give its nodes a label of their own, and choose that"];
+        InvalidUrl(why: BadCheckUrl) = "", USAGE, ["--http: expected {why}"], ["write / as %2F, ? as %3F and @ as %40, and a name that is not ASCII in its xn-- form"];
         NoCertificate = "", USAGE, ["--cert-days needs --cert, or a URL with https://"];
         LongTimeout = "", USAGE, ["--timeout is longer than --every"];
         TooManyArguments = "", USAGE, ["a script takes at most {SCRIPT_ARGUMENTS_MAX} arguments"], ["put the list into the script"];
@@ -86,7 +88,8 @@ pub(super) struct AddCheckArgs {
     label: Vec<LabelConditions>,
     /// Request this URL. A redirect is not followed.
     #[arg(long, value_name = "URL", group = "what")]
-    http: Option<CheckUrl>,
+    // Parsed later, because clap would repeat a wrong one with its password.
+    http: Option<String>,
     /// The status that the URL must answer with [default: 200 to 299].
     #[arg(long, value_name = "STATUS", value_parser = clap::value_parser!(u16).range(200..=599), conflicts_with_all = ["tcp", "cert", "script", "command"])]
     status: Option<u16>,
@@ -108,6 +111,9 @@ pub(super) struct AddCheckArgs {
     /// Run this command as the script, for example a Nagios plugin.
     #[arg(long, short, group = "what")]
     command: Option<String>,
+    /// sh, bash or python3. The default comes from the script's #! line, or is sh.
+    #[arg(long, value_name = "PROGRAM", value_parser = parse_interpreter, conflicts_with_all = NETWORK)]
+    interpreter: Option<Interpreter>,
     /// The local account that the script runs as.
     #[arg(long, value_name = "ACCOUNT", default_value = "nobody", conflicts_with_all = NETWORK)]
     user: CheckUser,
@@ -154,7 +160,7 @@ impl AddCheckArgs {
             None => self.command.clone().unwrap_or_default(),
         };
         Ok(ScriptProbe {
-            interpreter: choose_interpreter(&text, None)?,
+            interpreter: choose_interpreter(&text, self.interpreter)?,
             script: Script::new(text.as_bytes()).map_err(CheckChangeError::InvalidScript)?,
             user: self.user.clone(),
             arguments: self.arguments.iter().cloned().collect(),
@@ -164,7 +170,8 @@ impl AddCheckArgs {
     fn plan(&self) -> Result<CheckPlan, Failure> {
         let probe = match (&self.http, &self.tcp, &self.cert) {
             (Some(url), ..) => {
-                CheckProbe::Http(HttpProbe { url: url.clone(), status: self.status, text: self.text.clone() })
+                let url = url.parse().map_err(CheckChangeError::InvalidUrl)?;
+                CheckProbe::Http(HttpProbe { url, status: self.status, text: self.text.clone() })
             }
             (_, Some(address), _) => CheckProbe::Tcp(address.clone()),
             (.., Some(address)) => CheckProbe::Cert(address.clone()),

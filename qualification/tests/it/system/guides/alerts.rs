@@ -143,12 +143,14 @@ fn break_containers(fleet: &Quickstart, peers: &Peers, topic: &str) {
         server,
         "run='docker run -d --network none --stop-timeout 0 --name'
         $run stopped app:1 sleep 900; docker stop stopped; $run dies app:1 sh -c 'exit 3'
+        $run absent app:1 /missing || docker create --name unused app:1 sh
         $run ill --health-cmd 'test -e /well' --health-interval 1s --health-retries 1 app:1 sleep 900",
     );
-    let alerts = ["container dies exited with code 3", "container ill is unhealthy"];
+    let alerts = ["container dies exited with code 3", "container absent did not start", "container ill is unhealthy"];
     alerts.iter().for_each(|words| wait_for_message(peers, topic, false, words));
-    assert!(!sh(&fleet.site, "luciactl why web-1").contains("container stopped"));
-    sh(server, "docker rm --force dies ill");
+    let why = sh(&fleet.site, "luciactl why web-1");
+    assert!(!why.contains("container stopped") && !why.contains("container unused"), "{why}");
+    sh(server, "docker rm --force dies absent ill");
     alerts.iter().for_each(|words| wait_for_message(peers, topic, true, words));
 }
 
@@ -177,6 +179,7 @@ fn fail_a_check(fleet: &Quickstart, peers: &Peers, topic: &str) {
     wait_for_reason("shop", "HTTP 200.*the certificate ends");
     wait_for_reason("load", "load average");
     block("checks.md#see-the-results").run(owner(fleet));
+    assert!(owner(fleet).run("luciactl checks show load -o wide").contains("check_load -w 8"));
     block("checks.md#remove-a-check").run(owner(fleet));
     wait_for_message(peers, topic, false, "CRITICAL: nobody sees 900 waiting. ");
 
