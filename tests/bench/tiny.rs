@@ -58,6 +58,7 @@ test_groups!(
     register,
     agent,
     stacks,
+    checks,
     tokens,
     schedules,
     backup,

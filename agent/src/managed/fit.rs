@@ -38,10 +38,10 @@ pub(super) fn attach_what_fits(report: Heartbeat, checks: Option<CheckResults>, 
     REDUCTIONS.iter().find_map(reduce).unwrap_or(report)
 }
 
-fn keep_reasons(fields: &mut HeartbeatFields, is_kept: fn(&CheckResult) -> bool) {
+fn keep_reasons(fields: &mut HeartbeatFields, has_reason: fn(&CheckResult) -> bool) {
     if let Some(results) = fields.orders.as_mut().and_then(|orders| orders.checks.as_mut()) {
         let shorten =
-            |it: &CheckResult| CheckResult { reason: it.reason.clone().filter(|_| is_kept(it)), ..it.clone() };
+            |it: &CheckResult| CheckResult { reason: it.reason.clone().filter(|_| has_reason(it)), ..it.clone() };
         *results = results.iter().map(shorten).collect();
     }
 }

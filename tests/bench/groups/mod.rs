@@ -2,6 +2,7 @@
 
 mod agent;
 mod backup;
+mod checks;
 mod connector;
 mod contact;
 mod copy;
@@ -29,7 +30,7 @@ mod waiting;
 use std::path::Path;
 
 use lucia_qualification::packages::{self, Suite};
-use lucia_qualification::quickstart::{Lab, Quickstart};
+use lucia_qualification::quickstart::{Lab, PASSPHRASE, Quickstart};
 use lucia_tests::programs::Scratch;
 use lucia_tests::sim::Failure;
 
@@ -45,7 +46,7 @@ pub(crate) struct Group {
     measure: fn(bin: &Path, Size, &mut Figures) -> Result<(), Failure>,
 }
 
-pub(crate) const GROUPS: [Group; 25] = [
+pub(crate) const GROUPS: [Group; 26] = [
     Group { name: "ssh", is_default: true, measure: ssh::measure },
     Group { name: "copy", is_default: true, measure: copy::measure },
     Group { name: "rules", is_default: true, measure: rules::measure },
@@ -58,6 +59,7 @@ pub(crate) const GROUPS: [Group; 25] = [
     Group { name: "register", is_default: true, measure: register::measure },
     Group { name: "agent", is_default: true, measure: agent::measure },
     Group { name: "stacks", is_default: true, measure: stacks::measure },
+    Group { name: "checks", is_default: true, measure: checks::measure },
     Group { name: "tokens", is_default: true, measure: tokens::measure },
     Group { name: "schedules", is_default: true, measure: schedules::measure },
     Group { name: "backup", is_default: false, measure: backup::measure },
@@ -106,4 +108,13 @@ impl ContainerFleet {
         let lab = Lab::new(&bin.join("lucia-qualification"), scratch.path(), &packages::repository(bin)?)?;
         Ok(Some(Self { fleet: Quickstart::run(&lab, Suite::Trixie, servers, None)?, lab, _scratch: scratch }))
     }
+}
+
+/// Runs luciactl in the home of the fleet's owner.
+fn as_owner(fleet: &Quickstart, arguments: &str) -> Result<(), Failure> {
+    let script = format!(
+        "cd; umask 077; echo {PASSPHRASE} >passphrase; timeout 600 luciactl --passphrase-file passphrase {arguments}"
+    );
+    let output = fleet.laptop.exec(&["runuser", "-u", "alice", "--", "sh", "-ec", &script])?;
+    if output.status.success() { Ok(()) } else { Err(format!("luciactl {arguments} failed: {output:?}").into()) }
 }

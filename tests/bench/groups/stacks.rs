@@ -8,14 +8,14 @@ use lucia_proto::stacks::status::StackState;
 use lucia_qualification::demo::measure::read_agent_usage;
 use lucia_qualification::docker;
 use lucia_qualification::node::Node;
-use lucia_qualification::quickstart::{PASSPHRASE, Quickstart};
+use lucia_qualification::quickstart::Quickstart;
 use lucia_qualification::wait::wait_every;
 use lucia_tests::sim::Failure;
 use tokio::time::Instant;
 
-use super::ContainerFleet;
 use super::downloads::{self, DownloadedFile, Downloads};
 use super::started::last_signature_micros;
+use super::{ContainerFleet, as_owner};
 use crate::cost;
 use crate::figures::{Figures, Goal, percentiles};
 use crate::size::Size;
@@ -74,13 +74,9 @@ pub(crate) fn measure(bin: &Path, size: Size, figures: &mut Figures) -> Result<(
 fn deploy(fleet: &Quickstart, number: u32, services: u32, revision: u32, options: &str) -> Result<(), Failure> {
     let service = |index: u32| format!("  service-{index}: {{{SERVICE}, labels: [revision={revision}]}}\n");
     let services: String = (0..services).map(service).collect();
-    let script = format!(
-        "cd; umask 077; echo {PASSPHRASE} >passphrase; mkdir -p stack-{number}\n\
-         cat >stack-{number}/compose.yaml <<'END'\nservices:\n{services}END\n\
-         timeout 600 luciactl --passphrase-file passphrase stack deploy ./stack-{number} --node web-1 --yes {options}"
-    );
-    let output = fleet.laptop.exec(&["runuser", "-u", "alice", "--", "sh", "-ec", &script])?;
-    if output.status.success() { Ok(()) } else { Err(format!("a deploy failed: {output:?}").into()) }
+    let stack = format!("/home/alice/stack-{number}");
+    fleet.laptop.shell(&format!("umask 022; mkdir -p {stack}; cat >{stack}/compose.yaml <<'END'\nservices:\n{services}END\nchown -R alice {stack}"))?;
+    as_owner(fleet, &format!("stack deploy {stack} --node web-1 --yes {options}"))
 }
 
 /// Returns the time until both services have printed their line, which Docker stamps by the clock that all nodes share.

@@ -230,8 +230,12 @@ async fn mute(session: &Session, nodes: &NodeChoice, only: Vec<AlertSelector>, s
         }
     }
     let has_subject = |view: &&MuteView| view.only.as_ref().is_some_and(|only| only.name_and_subject().1.is_some());
-    if seconds > 0 && views.iter().any(|view| has_subject(&view)) {
-        note_unmatched_mutes(&session.client.call(PeopleCall::Alerts, &"").await?, views.iter().filter(has_subject));
+    // The mutes are in force, whether or not this call succeeds.
+    if seconds > 0
+        && views.iter().any(|view| has_subject(&view))
+        && let Ok(alerts) = session.client.call(PeopleCall::Alerts, &"").await
+    {
+        note_unmatched_mutes(&alerts, views.iter().filter(has_subject));
     }
     let line = |view: &MuteView| {
         let only = view.only.as_ref().map(|only| format!("{} on ", escape(only.as_str()))).unwrap_or_default();

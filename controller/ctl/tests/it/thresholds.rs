@@ -50,7 +50,11 @@ fn thresholds_and_mutes_are_sent_and_shown() {
         ),
         (
             format!("mute {name} --only disk-full:/srv --for 2d"),
-            vec![serve_nodes(&world), answer(format!("POST /api/host/nodes/{id}/mute"), muted.to_string())],
+            vec![
+                serve_nodes(&world),
+                answer(format!("POST /api/host/nodes/{id}/mute"), muted.to_string()),
+                answer("GET /api/host/alerts", json!({"serverTime": world.now, "mutes": []}).to_string()),
+            ],
             json!({"seconds": 172_800, "only": "disk-full:/srv"}),
         ),
         (format!("unmute {name} --only cpu-busy"), vec![serve_nodes(&world)], Value::Null),

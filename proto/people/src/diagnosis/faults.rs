@@ -82,7 +82,7 @@ pub(super) fn node_faults(node: &NodeLine, faults: Option<&Faults>, updates: Opt
 }
 
 /// A node chooses the name, so only a plain one goes into a command that a person may copy.
-pub(super) fn plain_or<'a>(name: &'a str, placeholder: &'a str) -> &'a str {
+fn plain_or<'a>(name: &'a str, placeholder: &'a str) -> &'a str {
     let is_plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"@:+-_.".contains(&byte));
     if is_plain && name.starts_with(|c: char| c.is_ascii_alphanumeric()) { name } else { placeholder }
 }
@@ -155,7 +155,7 @@ impl NodeFault {
             Self::MoreUnits(_) | Self::MoreHealth(HealthArea::Containers, _) => {
                 format!("it has {summary}. See which: luciactl services {node}")
             }
-            Self::Health(area, fault) => health::describe(*area, fault, node),
+            Self::Health(area, fault) => health::describe(*area, fault, plain_or(fault.name.as_str(), "NAME"), node),
             Self::MoreHealth(..) => format!("it has {summary}. They are named once the others have cleared"),
             Self::NoSecuritySource => format!(
                 "apt has no source of security updates, so they are neither counted nor installed. Add the suite \

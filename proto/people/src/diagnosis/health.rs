@@ -4,8 +4,6 @@ use lucia_proto::base::names::Hostname;
 use lucia_proto::base::text::{escape, pluralize};
 use lucia_proto::node::health::{HealthArea, HealthFault};
 
-use super::faults::plain_or;
-
 pub(super) fn summarize(area: HealthArea, fault: &HealthFault) -> String {
     let (name, state) = (escape(fault.name.as_str()), escape(fault.state.as_str()));
     match area {
@@ -26,9 +24,9 @@ pub(super) fn summarize_more(area: HealthArea, count: u32) -> String {
     pluralize(count.into(), what)
 }
 
-pub(super) fn describe(area: HealthArea, fault: &HealthFault, node: &Hostname) -> String {
+/// `plain` stands for its name in commands.
+pub(super) fn describe(area: HealthArea, fault: &HealthFault, plain: &str, node: &Hostname) -> String {
     let (name, state) = (escape(fault.name.as_str()), escape(fault.state.as_str()));
-    let plain = plain_or(&name, "NAME");
     match area {
         HealthArea::OomKills => format!(
             "{name} {state} for lack of memory. Give it more, or have it use less. See the details with `luciactl logs \

@@ -174,7 +174,7 @@ fn history_survives_restart_and_is_deleted_with_node() {
     assert_eq!(story.history_points(1).iter().map(|point| point.cpu_percent).collect::<Vec<_>>(), [Some(32.75)]);
     story.world.parts.tick();
     let file = story.stored_history();
-    assert!(file.split_once("offline,").unwrap().0.ends_with(",15.5,50,0.5,,95,7,4,6,0\n"), "{file}");
+    assert!(file.split_once("offline,").unwrap().0.ends_with(",15.5,50,0.5,,95,7,4,6,0,,,,,,,\n"), "{file}");
     story.world.parts.flush();
     let mut story = story.restart();
     assert_eq!(story.history_points(288), points);
