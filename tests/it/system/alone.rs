@@ -15,8 +15,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::real_programs::{is_up, programs_dir};
 
-/// Known nodes that run meanwhile, each at its own address.
-const NODES: u32 = 200;
+/// Known nodes that run meanwhile, each at its own address. More would keep a debug build on a slow core busy by themselves.
+const NODES: u32 = 50;
 /// How long each phase lasts. An unfinished body is dropped after 15 s.
 const PHASE: Duration = Duration::from_secs(20);
 /// The heartbeat interval in this test.
