@@ -274,10 +274,8 @@ needs nodes || exit 0
 
 go_tools() {
   if needs alerts; then go_tool AdGuardHome github.com/AdguardTeam/AdGuardHome v0.107.71; fi
-  if needs tests; then
-    go_tool step-ca github.com/smallstep/certificates/cmd/step-ca v0.30.2
-    choria_peer
-  fi
+  if needs tests; then choria_peer; fi
+  if needs soak; then go_tool step-ca github.com/smallstep/certificates/cmd/step-ca v0.30.2; fi
   if needs interop; then go_tool grpcurl github.com/fullstorydev/grpcurl/cmd/grpcurl v1.9.3; fi
 }
 # These compile while the rest downloads and unpacks.

@@ -160,63 +160,6 @@ impl Fleet {
 }
 
 #[test]
-fn real_step_ca_signs_node_endpoint_and_directory_certificates() {
-    let mut fleet = Fleet::initialized();
-    let nodes = [fleet.request_certificate(1), fleet.request_certificate(2)];
-    let names = ["controller.example", "192.0.2.7"].map(|text| EndpointName::parse(text).unwrap());
-    let names = EndpointNames::new(names.to_vec()).unwrap();
-    let csr_pem = PemText::try_from(csr::build_endpoint_pem(&names, &key(60))).unwrap();
-    let request = EndpointRequest { schema_version: Version, csr_pem };
-    fleet.site.controller.put("nodes/enrollment-requests/endpoint.json", &request.to_bytes().unwrap());
-    // Before step-ca runs, every node waits with a reason and nothing is stored.
-    let here = format!("127.0.0.1:{}", fleet.port);
-    fleet.site.once().expect_counts(0, &[("issued", 0)]).expect(0, &here);
-    assert_eq!(fleet.stored_count(), 0);
-    fleet.start("nodes", "168h");
-    fleet.site.once().expect_counts(0, &[("issued", 2)]);
-    for node in &nodes {
-        fleet.site.accept(node);
-    }
-    let answer = std::fs::read(fleet.site.path("controller/nodes/enrollment-responses/endpoint.json")).unwrap();
-    assert!(EndpointAnswer::from_bytes(&answer).unwrap().success);
-    // The directory server, with a CSR that arrived out of band.
-    let names = EndpointNames::new(vec![EndpointName::parse("directory.example").unwrap()]).unwrap();
-    fleet.put("directory.csr", &csr::build_endpoint_pem(&names, &key(61)));
-    let (csr, out) = (fleet.path_of("directory.csr"), fleet.path_of("directory.pem"));
-    fleet.site.run(&["sign-directory", "--csr", &csr, "--out", &out]).exit(0);
-    assert!(fleet.ca(0).unwrap().contains(&here));
-    fleet.stop();
-    fleet.site.run(&["status"]).expect(1, &here);
-    assert_eq!(fleet.ca(1), None);
-}
-
-#[test]
-fn step_ca_refusal_is_reported_and_nothing_is_stored() {
-    let mut fleet = Fleet::initialized();
-    let node = fleet.request_certificate(1);
-    for (name, longest, want) in [("nodes", "24h", "403"), ("others", "168h", "401")] {
-        fleet.start(name, longest);
-        fleet.site.once().expect_counts(0, &[("issued", 0)]).expect(0, want);
-        assert_eq!(fleet.stored_count(), 0);
-        fleet.stop();
-    }
-    // A new intermediate of the same root, which the bundle does not name.
-    let next = generate_issuing_ca(&fleet.root, now()).unwrap();
-    let (pem, secret) = (fleet.issuing.pem.clone(), fleet.issuing.key.to_pem().unwrap());
-    fleet.put("issuing.pem", &next.pem);
-    fleet.put("issuing.key", &next.key.to_pem().unwrap());
-    fleet.start("nodes", "168h");
-    fleet.site.once().expect_counts(0, &[("issued", 0)]).expect(0, "--issuing");
-    assert_eq!(fleet.stored_count(), 0);
-    fleet.stop();
-    fleet.put("issuing.pem", &pem);
-    fleet.put("issuing.key", &secret);
-    fleet.start("nodes", "168h");
-    fleet.site.once().expect_counts(0, &[("issued", 1)]);
-    fleet.site.accept(&node);
-}
-
-#[test]
 fn step_ca_init_validates_inputs_and_discards_root_key() {
     let fleet = Fleet::new();
     fleet.site.run(&["init"]).expect(1, "--root");
@@ -248,34 +191,6 @@ fn step_ca_init_validates_inputs_and_discards_root_key() {
 }
 
 #[test]
-fn renewal_takes_a_newer_intermediate_of_step_ca() {
-    let mut fleet = Fleet::initialized();
-    let renew = |fleet: &Fleet, ca: &CaKeyPair| {
-        fleet.put("issuing.pem", &ca.pem);
-        fleet.put("issuing.key", &ca.key.to_pem().unwrap());
-        fleet.site.run(&[
-            "ca",
-            "renew",
-            "--root-key",
-            &fleet.path_of("root.key"),
-            "--issuing",
-            &fleet.path_of("issuing.pem"),
-        ])
-    };
-    let [earlier, later] = [now().minus(crate::fixture::secs(60)), now().plus(crate::fixture::secs(5))];
-    fleet.site.run(&["ca", "renew", "--root-key", &fleet.path_of("root.key")]).expect(64, "--issuing");
-    renew(&fleet, &fleet.issuing).expect(1, "already");
-    renew(&fleet, &generate_issuing_ca(&fleet.root, earlier).unwrap()).expect(1, "not newer");
-    renew(&fleet, &generate_issuing_ca(&generate_root_ca(now()).unwrap(), later).unwrap())
-        .expect(1, "nothing was changed");
-    renew(&fleet, &generate_issuing_ca(&fleet.root, later).unwrap()).exit(0);
-    let node = fleet.request_certificate(1);
-    fleet.start("nodes", "168h");
-    fleet.site.once().expect_counts(0, &[("issued", 1)]);
-    fleet.site.accept(&node);
-}
-
-#[test]
 fn repeated_revocation_needs_the_new_intermediate_of_step_ca() {
     let fleet = Fleet::initialized();
     fleet.put("new.pem", &generate_issuing_ca(&fleet.root, now().plus(crate::fixture::secs(5))).unwrap().pem);
@@ -288,4 +203,93 @@ fn repeated_revocation_needs_the_new_intermediate_of_step_ca() {
     revoke("issuing.pem", "yes\n").expect(1, "in the bundle already");
     revoke("new.pem", "").expect(1, "did not end with yes");
     revoke("new.pem", "yes\n").expect(0, "provisioner");
+}
+
+mod soak_only {
+    use super::*;
+
+    #[test]
+    fn real_step_ca_signs_node_endpoint_and_directory_certificates() {
+        let mut fleet = Fleet::initialized();
+        let nodes = [fleet.request_certificate(1), fleet.request_certificate(2)];
+        let names = ["controller.example", "192.0.2.7"].map(|text| EndpointName::parse(text).unwrap());
+        let names = EndpointNames::new(names.to_vec()).unwrap();
+        let csr_pem = PemText::try_from(csr::build_endpoint_pem(&names, &key(60))).unwrap();
+        let request = EndpointRequest { schema_version: Version, csr_pem };
+        fleet.site.controller.put("nodes/enrollment-requests/endpoint.json", &request.to_bytes().unwrap());
+        // Before step-ca runs, every node waits with a reason and nothing is stored.
+        let here = format!("127.0.0.1:{}", fleet.port);
+        fleet.site.once().expect_counts(0, &[("issued", 0)]).expect(0, &here);
+        assert_eq!(fleet.stored_count(), 0);
+        fleet.start("nodes", "168h");
+        fleet.site.once().expect_counts(0, &[("issued", 2)]);
+        for node in &nodes {
+            fleet.site.accept(node);
+        }
+        let answer = std::fs::read(fleet.site.path("controller/nodes/enrollment-responses/endpoint.json")).unwrap();
+        assert!(EndpointAnswer::from_bytes(&answer).unwrap().success);
+        // The directory server, with a CSR that arrived out of band.
+        let names = EndpointNames::new(vec![EndpointName::parse("directory.example").unwrap()]).unwrap();
+        fleet.put("directory.csr", &csr::build_endpoint_pem(&names, &key(61)));
+        let (csr, out) = (fleet.path_of("directory.csr"), fleet.path_of("directory.pem"));
+        fleet.site.run(&["sign-directory", "--csr", &csr, "--out", &out]).exit(0);
+        assert!(fleet.ca(0).unwrap().contains(&here));
+        fleet.stop();
+        fleet.site.run(&["status"]).expect(1, &here);
+        assert_eq!(fleet.ca(1), None);
+    }
+
+    #[test]
+    fn step_ca_refusal_is_reported_and_nothing_is_stored() {
+        let mut fleet = Fleet::initialized();
+        let node = fleet.request_certificate(1);
+        for (name, longest, want) in [("nodes", "24h", "403"), ("others", "168h", "401")] {
+            fleet.start(name, longest);
+            fleet.site.once().expect_counts(0, &[("issued", 0)]).expect(0, want);
+            assert_eq!(fleet.stored_count(), 0);
+            fleet.stop();
+        }
+        // A new intermediate of the same root, which the bundle does not name.
+        let next = generate_issuing_ca(&fleet.root, now()).unwrap();
+        let (pem, secret) = (fleet.issuing.pem.clone(), fleet.issuing.key.to_pem().unwrap());
+        fleet.put("issuing.pem", &next.pem);
+        fleet.put("issuing.key", &next.key.to_pem().unwrap());
+        fleet.start("nodes", "168h");
+        fleet.site.once().expect_counts(0, &[("issued", 0)]).expect(0, "--issuing");
+        assert_eq!(fleet.stored_count(), 0);
+        fleet.stop();
+        fleet.put("issuing.pem", &pem);
+        fleet.put("issuing.key", &secret);
+        fleet.start("nodes", "168h");
+        fleet.site.once().expect_counts(0, &[("issued", 1)]);
+        fleet.site.accept(&node);
+    }
+
+    #[test]
+    fn renewal_takes_a_newer_intermediate_of_step_ca() {
+        let mut fleet = Fleet::initialized();
+        let renew = |fleet: &Fleet, ca: &CaKeyPair| {
+            fleet.put("issuing.pem", &ca.pem);
+            fleet.put("issuing.key", &ca.key.to_pem().unwrap());
+            fleet.site.run(&[
+                "ca",
+                "renew",
+                "--root-key",
+                &fleet.path_of("root.key"),
+                "--issuing",
+                &fleet.path_of("issuing.pem"),
+            ])
+        };
+        let [earlier, later] = [now().minus(crate::fixture::secs(60)), now().plus(crate::fixture::secs(5))];
+        fleet.site.run(&["ca", "renew", "--root-key", &fleet.path_of("root.key")]).expect(64, "--issuing");
+        renew(&fleet, &fleet.issuing).expect(1, "already");
+        renew(&fleet, &generate_issuing_ca(&fleet.root, earlier).unwrap()).expect(1, "not newer");
+        renew(&fleet, &generate_issuing_ca(&generate_root_ca(now()).unwrap(), later).unwrap())
+            .expect(1, "nothing was changed");
+        renew(&fleet, &generate_issuing_ca(&fleet.root, later).unwrap()).exit(0);
+        let node = fleet.request_certificate(1);
+        fleet.start("nodes", "168h");
+        fleet.site.once().expect_counts(0, &[("issued", 1)]);
+        fleet.site.accept(&node);
+    }
 }

@@ -186,36 +186,42 @@ pub(crate) fn check_join_and_leave_without_trace(demo: &Demo) {
     }
 }
 
-/// Here the fleet's CA is a real step-ca, and Chromium trusts its root.
-/// This node keeps the real heartbeat interval.
-#[test]
-fn enrollment_waits_for_the_directory_and_resumes() {
-    let scratch = Scratch::new("demo-late");
-    let helper = Program::Built(env!("CARGO_BIN_EXE_lucia-qualification").into());
-    let dir = scratch.0.join("demo");
-    let mut command = helper.command();
-    command.args(["demo", "--no-quickstart", "--once", "--late-directory", "--dir"]).arg(&dir);
-    command.arg("--step-ca").arg(workspace().join("target/tools/step-ca"));
-    let ran = command.output().unwrap();
-    let printed = String::from_utf8(ran.stdout).unwrap();
-    assert!(ran.status.success(), "{printed}{}", String::from_utf8_lossy(&ran.stderr));
-    assert!(printed.contains("step-ca"), "{printed}");
-    // Expect the worker's reason for waiting, then the directory, then a directory login.
-    let reason = |line: &&str| line.contains(" is waiting: ") && line.contains("ldaps://10.73.0.1:1636");
-    let reason = printed.lines().find(reason).unwrap_or_else(|| panic!("{printed}"));
-    let (before, after) = printed.split_once(reason).unwrap();
-    let started = after.split_once("slapd").unwrap().1;
-    assert!(reason.contains("demo-1") && started.contains("(lucia-owners)"), "{printed}");
-    assert!(!before.contains("(lucia-owners)"), "{printed}");
-    for line in ["/passkeys", "person      luciactl account passkey approve ", "ERASE", "person      luciactl sign "] {
-        assert!(printed.contains(line), "{line}: {printed}");
+mod soak_only {
+    use super::*;
+
+    /// Here the fleet's CA is a real step-ca, and Chromium trusts its root.
+    /// This node keeps the real heartbeat interval.
+    #[test]
+    fn enrollment_waits_for_the_directory_and_resumes() {
+        let scratch = Scratch::new("demo-late");
+        let helper = Program::Built(env!("CARGO_BIN_EXE_lucia-qualification").into());
+        let dir = scratch.0.join("demo");
+        let mut command = helper.command();
+        command.args(["demo", "--no-quickstart", "--once", "--late-directory", "--dir"]).arg(&dir);
+        command.arg("--step-ca").arg(workspace().join("target/tools/step-ca"));
+        let ran = command.output().unwrap();
+        let printed = String::from_utf8(ran.stdout).unwrap();
+        assert!(ran.status.success(), "{printed}{}", String::from_utf8_lossy(&ran.stderr));
+        assert!(printed.contains("step-ca"), "{printed}");
+        // Expect the worker's reason for waiting, then the directory, then a directory login.
+        let reason = |line: &&str| line.contains(" is waiting: ") && line.contains("ldaps://10.73.0.1:1636");
+        let reason = printed.lines().find(reason).unwrap_or_else(|| panic!("{printed}"));
+        let (before, after) = printed.split_once(reason).unwrap();
+        let started = after.split_once("slapd").unwrap().1;
+        assert!(reason.contains("demo-1") && started.contains("(lucia-owners)"), "{printed}");
+        assert!(!before.contains("(lucia-owners)"), "{printed}");
+        for line in
+            ["/passkeys", "person      luciactl account passkey approve ", "ERASE", "person      luciactl sign "]
+        {
+            assert!(printed.contains(line), "{line}: {printed}");
+        }
+        // The page showed the results of both orders without a reload.
+        assert_eq!(printed.matches("without a reload: Done.").count(), 2, "{printed}");
+        for picture in ["passkey", "servers", "key-given", "waiting", "admitted", "order", "server", "server-dark"] {
+            let bytes = fs::read(dir.join(format!("page/{picture}.png"))).unwrap();
+            assert!(bytes.starts_with(b"\x89PNG") && bytes.len() > 10_000, "{picture}: {} bytes", bytes.len());
+        }
+        let result = printed.lines().rfind(|line| line.starts_with("demo: node "));
+        assert!(result.is_some_and(|line| line.contains("Managed, 3 heartbeats")), "{printed}");
     }
-    // The page showed the results of both orders without a reload.
-    assert_eq!(printed.matches("without a reload: Done.").count(), 2, "{printed}");
-    for picture in ["passkey", "servers", "key-given", "waiting", "admitted", "order", "server", "server-dark"] {
-        let bytes = fs::read(dir.join(format!("page/{picture}.png"))).unwrap();
-        assert!(bytes.starts_with(b"\x89PNG") && bytes.len() > 10_000, "{picture}: {} bytes", bytes.len());
-    }
-    let result = printed.lines().rfind(|line| line.starts_with("demo: node "));
-    assert!(result.is_some_and(|line| line.contains("Managed, 3 heartbeats")), "{printed}");
 }

@@ -29,44 +29,6 @@ fn type_second_block(fleet: &Quickstart) {
     }
 }
 
-/// The scene `ssh` needs the other fleet: `unknown_machine_becomes_a_node_in_one_command` plays it.
-/// The scene `failover` needs two servers and changes the site permanently: `guide_for_a_standby_works_as_written` plays it.
-/// So do `restore`, which `guides_for_losses_and_thefts_work_as_written` plays, and `schedule`, which `fleet_patches_itself_without_an_owner` plays.
-#[test]
-fn scenes_play_on_the_fleet_of_the_readme() {
-    let helper = built_program("lucia-qualification");
-    let programs = helper.parent().unwrap();
-    assert_eq!(SCENES.iter().filter(|scene| matches!(scene.stage, Stage::Directory)).count(), 1);
-    for suite in rounds(vec![Suite::Trixie], vec![Suite::Trixie, Suite::Bookworm]) {
-        let (scratch, screen) = (Scratch::new("scenes"), Timeline::stderr());
-        let lab = ok(Lab::new(&helper, &scratch.0, &ok(packages::repository(programs))));
-        let mut fleet = ok(Quickstart::boot(&lab, suite, rounds(1, 2)));
-        for server in fleet.servers.values() {
-            sh(server, &format!("echo {} >/etc/lucia-test-heartbeat", rounds(2, 30)));
-        }
-        ok(fleet.type_lines(ok(first_block(GUIDE)), Some(&screen)));
-        // The tests of the guides cover what the later scenes show.
-        for scene in SCENES.iter().take(rounds(3, SCENES.len())) {
-            let Stage::Quickstart(play) = scene.stage else { continue };
-            if ["schedule", "failover", "restore"].contains(&scene.name) {
-                continue;
-            }
-            // Its Docker is that of Debian 13, and Debian 12 has no Compose 2.
-            if ["stacks", "permissions"].contains(&scene.name) && suite != Suite::Trixie {
-                continue;
-            }
-            play(&lab, &mut fleet, &screen).unwrap_or_else(|error| panic!("scene {}: {error}", scene.name));
-            if scene.name == "updates" {
-                eventually(
-                    &fleet.site,
-                    r#"luciactl --json nodes show web-1 | tr -d ' \n' | grep '"updates":{[^{]*"count":0'"#,
-                );
-            }
-        }
-        type_second_block(&fleet);
-    }
-}
-
 #[test]
 fn make_lists_the_scenes_and_refuses_an_unknown_one() {
     let make = |scene: &str| {
@@ -82,4 +44,45 @@ fn make_lists_the_scenes_and_refuses_an_unknown_one() {
         assert!(line.contains(&format!("SHOW={} ", scene.name)) && line.ends_with(scene.summary), "{line}");
     }
     assert!(String::from_utf8(refused.stderr).unwrap().contains(&list));
+}
+
+mod soak_only {
+    use super::*;
+
+    /// The scene `ssh` needs the other fleet: `unknown_machine_becomes_a_node_in_one_command` plays it.
+    /// The scene `failover` needs two servers and changes the site permanently: `guide_for_a_standby_works_as_written` plays it.
+    /// So do `restore`, which `guides_for_losses_and_thefts_work_as_written` plays, and `schedule`, which `fleet_patches_itself_without_an_owner` plays.
+    #[test]
+    fn scenes_play_on_the_fleet_of_the_readme() {
+        let helper = built_program("lucia-qualification");
+        let programs = helper.parent().unwrap();
+        assert_eq!(SCENES.iter().filter(|scene| matches!(scene.stage, Stage::Directory)).count(), 1);
+        for suite in rounds(vec![Suite::Trixie], vec![Suite::Trixie, Suite::Bookworm]) {
+            let (scratch, screen) = (Scratch::new("scenes"), Timeline::stderr());
+            let lab = ok(Lab::new(&helper, &scratch.0, &ok(packages::repository(programs))));
+            let mut fleet = ok(Quickstart::boot(&lab, suite, rounds(1, 2)));
+            for server in fleet.servers.values() {
+                sh(server, &format!("echo {} >/etc/lucia-test-heartbeat", rounds(2, 30)));
+            }
+            ok(fleet.type_lines(ok(first_block(GUIDE)), Some(&screen)));
+            for scene in SCENES {
+                let Stage::Quickstart(play) = scene.stage else { continue };
+                if ["schedule", "failover", "restore"].contains(&scene.name) {
+                    continue;
+                }
+                // Its Docker is that of Debian 13, and Debian 12 has no Compose 2.
+                if ["stacks", "permissions"].contains(&scene.name) && suite != Suite::Trixie {
+                    continue;
+                }
+                play(&lab, &mut fleet, &screen).unwrap_or_else(|error| panic!("scene {}: {error}", scene.name));
+                if scene.name == "updates" {
+                    eventually(
+                        &fleet.site,
+                        r#"luciactl --json nodes show web-1 | tr -d ' \n' | grep '"updates":{[^{]*"count":0'"#,
+                    );
+                }
+            }
+            type_second_block(&fleet);
+        }
+    }
 }

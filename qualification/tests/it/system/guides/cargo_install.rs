@@ -73,49 +73,53 @@ fn add_server(site: &Node, server: &Node) {
     alice.run(&format!("echo '10.73.0.13 {}' >.ssh/known_hosts; luciactl nodes add root@10.73.0.13", host_key.trim()));
 }
 
-#[test]
-fn programs_alone_give_a_site_and_nodes_that_run_scripts() {
-    in_a_lab("cargo-install", |lab| {
-        let site = &boot(lab, "site", 1, Suite::Trixie, &PROGRAMS);
-        let server = &boot(lab, "web-1", 3, Suite::Bookworm, &[AGENT]);
-        let run_script = || {
-            let screen = Shell(site, "alice").run("luciactl --json exec --all --yes -c 'echo $((6 * 7))-done'");
-            assert_eq!(screen.matches("42-done").count(), 2, "{screen}");
-        };
-        refuses_what_is_not_safe(site);
-        install_and_set_up(site);
-        add_server(site, server);
-        run_script();
-        assert_eq!(sh(site, "find -L /usr/local/bin /usr/local/lib/systemd /usr/lib/lucia ! -user root"), "");
-        assert!(
-            sh(site, "grep ^page-url /etc/lucia/connector.toml; lucia-enrollment-worker backup now")
-                .contains("https://")
-        );
+mod soak_only {
+    use super::*;
 
-        // An upgrade restarts each service, and puts the agent on trial.
-        let install_all = format!("for program in {BIN}/lucia-*; do $program self-install || exit 1; done");
-        let pids =
-            "systemctl show -P MainPID lucia-controller lucia-enrollment-worker lucia-connector lucia-node-agent";
-        let before = sh(site, pids).split_whitespace().collect::<Vec<_>>().join("|");
-        sh(site, &format!("echo >>{BIN}/{AGENT}; {install_all}; cmp {BIN}/{AGENT} /usr/local/bin/{AGENT}"));
-        // The trial may be restarting the agent once more.
-        eventually(site, &format!("test $({pids} | grep -cvxE '|0|{before}') = 4"));
-        sh(site, "systemctl is-active lucia-agent-watch && lucia-node-agent release confirm");
+    #[test]
+    fn programs_alone_give_a_site_and_nodes_that_run_scripts() {
+        in_a_lab("cargo-install", |lab| {
+            let site = &boot(lab, "site", 1, Suite::Trixie, &PROGRAMS);
+            let server = &boot(lab, "web-1", 3, Suite::Bookworm, &[AGENT]);
+            let run_script = || {
+                let screen = Shell(site, "alice").run("luciactl --json exec --all --yes -c 'echo $((6 * 7))-done'");
+                assert_eq!(screen.matches("42-done").count(), 2, "{screen}");
+            };
+            refuses_what_is_not_safe(site);
+            install_and_set_up(site);
+            add_server(site, server);
+            run_script();
+            assert_eq!(sh(site, "find -L /usr/local/bin /usr/local/lib/systemd /usr/lib/lucia ! -user root"), "");
+            assert!(
+                sh(site, "grep ^page-url /etc/lucia/connector.toml; lucia-enrollment-worker backup now")
+                    .contains("https://")
+            );
 
-        block("uninstall.md#after-an-installation-with-cargo").run(root(site));
-        assert_eq!(sh(site, "find /usr/local /usr/lib/lucia* -name '*lucia*' ! -type d 2>/dev/null; true"), "");
-        assert_exit(1, site, "pgrep ^lucia-");
-        sh(site, &format!("{install_all}; install {BIN}/luciactl /usr/local/bin"));
-        eventually(site, &format!("for unit in {SERVICES}; do systemctl is-active $unit || exit 1; done"));
-        run_script();
+            // An upgrade restarts each service, and puts the agent on trial.
+            let install_all = format!("for program in {BIN}/lucia-*; do $program self-install || exit 1; done");
+            let pids =
+                "systemctl show -P MainPID lucia-controller lucia-enrollment-worker lucia-connector lucia-node-agent";
+            let before = sh(site, pids).split_whitespace().collect::<Vec<_>>().join("|");
+            sh(site, &format!("echo >>{BIN}/{AGENT}; {install_all}; cmp {BIN}/{AGENT} /usr/local/bin/{AGENT}"));
+            // The trial may be restarting the agent once more.
+            eventually(site, &format!("test $({pids} | grep -cvxE '|0|{before}') = 4"));
+            sh(site, "systemctl is-active lucia-agent-watch && lucia-node-agent release confirm");
 
-        sh(
-            server,
-            "lucia-node-agent self-uninstall; sh /srv/lucia/add-repository; apt-get install -y lucia-node-agent",
-        );
-        for verb in ["self-install", "self-uninstall"] {
-            assert!(assert_exit(1, server, &format!("{BIN}/{AGENT} {verb}")).contains("apt remove"));
-        }
-        sh(server, "systemctl is-active lucia-node-agent");
-    });
+            block("uninstall.md#after-an-installation-with-cargo").run(root(site));
+            assert_eq!(sh(site, "find /usr/local /usr/lib/lucia* -name '*lucia*' ! -type d 2>/dev/null; true"), "");
+            assert_exit(1, site, "pgrep ^lucia-");
+            sh(site, &format!("{install_all}; install {BIN}/luciactl /usr/local/bin"));
+            eventually(site, &format!("for unit in {SERVICES}; do systemctl is-active $unit || exit 1; done"));
+            run_script();
+
+            sh(
+                server,
+                "lucia-node-agent self-uninstall; sh /srv/lucia/add-repository; apt-get install -y lucia-node-agent",
+            );
+            for verb in ["self-install", "self-uninstall"] {
+                assert!(assert_exit(1, server, &format!("{BIN}/{AGENT} {verb}")).contains("apt remove"));
+            }
+            sh(server, "systemctl is-active lucia-node-agent");
+        });
+    }
 }

@@ -15,31 +15,6 @@ const TEST: &str = "guide-integrations";
 const CHAPTERS: &[Chapter] =
     &[join_with_the_playbook, use_the_inventory, scrape_with_prometheus, watch_for_drafts, certify_the_page];
 
-#[test]
-fn other_tools_work_as_the_guides_say() {
-    after_setup(TEST, Suite::Trixie, 1, |lab, fleet| {
-        fleet.servers.insert("web-2".to_owned(), ok(lab.boot("web-2", 20, Suite::Trixie)));
-        let alice = owner(fleet);
-        alice.run("mkdir -m 700 run .ssh; echo 'export XDG_RUNTIME_DIR=~/run LC_ALL=C.UTF-8' >>.profile");
-        alice.run(
-            "ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519; echo StrictHostKeyChecking accept-new >.ssh/config",
-        );
-        let key = sh(&fleet.laptop, "cat /home/alice/.ssh/id_ed25519.pub");
-        for (name, server) in &fleet.servers {
-            ok(server.copy_tools("usr/bin/python3* usr/lib/python3.* usr/lib/*-linux-gnu"));
-            sh(server, &format!("mkdir -p /root/.ssh; echo '{key}' >/root/.ssh/authorized_keys; systemctl start ssh"));
-            sh(server, "echo 10.73.0.12 packages.example.org >>/etc/hosts");
-            let address = sh(server, "hostname -I | cut -d ' ' -f 1");
-            sh(&fleet.laptop, &format!("echo {} {name} >>/etc/hosts", address.trim()));
-        }
-        ok(fleet.laptop.copy_tools("usr/bin/python3* usr/lib/python3* usr/lib/*-linux-gnu usr/bin/ansible*"));
-        ok(fleet.site.copy_tools("usr/bin/prometheus usr/bin/promtool"));
-        fleet.servers.values().chain([&fleet.site, &fleet.laptop]).for_each(remove_name_server);
-        lend_program(&fleet.site, "curl");
-        follow_chapters(lab, fleet, CHAPTERS);
-    });
-}
-
 fn write_file(node: &Node, path: &str, text: &str) {
     fs::write(node.root().join(path), text).unwrap();
     sh(node, &format!("chmod 644 /{path}"));
@@ -132,4 +107,36 @@ fn certify_the_page(_: &Lab, fleet: &mut Quickstart) {
     owner(fleet).run("luciactl exec web-1 --yes -c true");
     let is_reported = "lucia-enrollment-worker doctor | grep page.key";
     sh(site, &format!("! {is_reported} && chmod 600 /etc/lucia/page.key && {is_reported}"));
+}
+
+mod soak_only {
+    use super::*;
+
+    #[test]
+    fn other_tools_work_as_the_guides_say() {
+        after_setup(TEST, Suite::Trixie, 1, |lab, fleet| {
+            fleet.servers.insert("web-2".to_owned(), ok(lab.boot("web-2", 20, Suite::Trixie)));
+            let alice = owner(fleet);
+            alice.run("mkdir -m 700 run .ssh; echo 'export XDG_RUNTIME_DIR=~/run LC_ALL=C.UTF-8' >>.profile");
+            alice.run(
+                "ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519; echo StrictHostKeyChecking accept-new >.ssh/config",
+            );
+            let key = sh(&fleet.laptop, "cat /home/alice/.ssh/id_ed25519.pub");
+            for (name, server) in &fleet.servers {
+                ok(server.copy_tools("usr/bin/python3* usr/lib/python3.* usr/lib/*-linux-gnu"));
+                sh(
+                    server,
+                    &format!("mkdir -p /root/.ssh; echo '{key}' >/root/.ssh/authorized_keys; systemctl start ssh"),
+                );
+                sh(server, "echo 10.73.0.12 packages.example.org >>/etc/hosts");
+                let address = sh(server, "hostname -I | cut -d ' ' -f 1");
+                sh(&fleet.laptop, &format!("echo {} {name} >>/etc/hosts", address.trim()));
+            }
+            ok(fleet.laptop.copy_tools("usr/bin/python3* usr/lib/python3* usr/lib/*-linux-gnu usr/bin/ansible*"));
+            ok(fleet.site.copy_tools("usr/bin/prometheus usr/bin/promtool"));
+            fleet.servers.values().chain([&fleet.site, &fleet.laptop]).for_each(remove_name_server);
+            lend_program(&fleet.site, "curl");
+            follow_chapters(lab, fleet, CHAPTERS);
+        });
+    }
 }

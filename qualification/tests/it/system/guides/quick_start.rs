@@ -152,81 +152,91 @@ fn assert_other_architecture_gets_its_own_package(site: &Node, server: &Node) {
     assert_fails(site, other, &[], &["not lucia-node-agent"]);
 }
 
-#[test]
-fn each_mistake_has_its_cause_and_stops_no_other_server() {
-    for suite in rounds(vec![Suite::Trixie], vec![Suite::Trixie, Suite::Bookworm]) {
-        in_a_lab("mistakes", |lab| {
-            let fleet = start(lab, suite);
-            let site = &fleet.site;
-            assert_fails(site, "/usr/bin/lucia-enrollment-worker setup --local", &[], &["sudo"]);
-            let [db, app] =
-                [("db-1", 5), ("app-1", 6)].map(|(name, number)| ok(fleet.boot_server(lab, name, number, suite)));
+mod soak_only {
+    use super::*;
 
-            sh(&db, "mv /usr/bin/sudo /usr/bin/sudo.away");
-            sh(&app, "ip route add prohibit 10.73.0.11 table 9; ip rule add dport 8443 table 9");
-            let hosts = "admin@db-1 admin@app-1 admin@nowhere.invalid ssh://admin@db-1:2222 admin@web-1";
-            let causes = ["root@db-1", "8443", "ssh admin@nowhere.invalid true", "refused", "already a node", "4 of 5"];
-            assert_fails(site, &format!("luciactl nodes add {hosts}"), &[], &causes);
-            sh(&app, "ip rule del dport 8443 table 9");
-            assert_other_architecture_gets_its_own_package(site, &db);
-            sh(&db, "mount -t tmpfs -o size=64k full /tmp");
-            assert_fails(site, "luciactl nodes add admin@db-1", &[], &["/tmp is full"]);
-            sh(&db, "umount /tmp");
-            // A site on a node would replace the root that it trusts, also once that was moved away.
-            let (node, setup) = (&fleet.servers[1], "lucia-enrollment-worker setup --name 10.73.0.14");
-            sh(node, "sh /srv/lucia/add-repository && apt-get install -y lucia");
-            for before in ["true", "mv /etc/lucia/root.pem /root"] {
-                assert!(assert_exit(1, node, &format!("{before}; {setup}")).contains("lucia-node-agent leave"));
-            }
-            sh(node, "test ! -e /etc/lucia/worker.toml && mv /root/root.pem /etc/lucia");
+    #[test]
+    fn each_mistake_has_its_cause_and_stops_no_other_server() {
+        for suite in rounds(vec![Suite::Trixie], vec![Suite::Trixie, Suite::Bookworm]) {
+            in_a_lab("mistakes", |lab| {
+                let fleet = start(lab, suite);
+                let site = &fleet.site;
+                assert_fails(site, "/usr/bin/lucia-enrollment-worker setup --local", &[], &["sudo"]);
+                let [db, app] =
+                    [("db-1", 5), ("app-1", 6)].map(|(name, number)| ok(fleet.boot_server(lab, name, number, suite)));
 
-            // A password for sudo, an unknown host key, and a login script that talks.
-            sh(&db, "sed -i s/NOPASSWD:// /etc/sudoers.d/admin; echo 'admin:open sesame' | chpasswd");
-            sh(&db, "usermod -s /bin/bash admin; sed -i '1i printf Welcome' /home/admin/.bashrc");
-            alice(site).run("ssh-keygen -R 10.73.0.15");
-            let (host_key, password) = (("[fingerprint])? ", "yes"), "sudo password of admin@db-1: ");
-            assert_fails(site, "luciactl nodes add admin@db-1", &[host_key, (password, "wrong")], &["sudo refused"]);
-            let answers = [(password, "open sesame")];
-            assert_fails(
-                site,
-                "luciactl nodes add web-1=admin@db-1 ldap=admin@app-1",
-                &answers,
-                &["another node", "reserved"],
-            );
-            assert_fails(
-                site,
-                "luciactl nodes add x=admin@db-1 x=admin@app-1",
-                &[answers[0], ("Type yes to ", "no")],
-                &["named x too"],
-            );
-            assert_online(&fleet, "site-host web-1 web-2");
+                sh(&db, "mv /usr/bin/sudo /usr/bin/sudo.away");
+                sh(&app, "ip route add prohibit 10.73.0.11 table 9; ip rule add dport 8443 table 9");
+                let hosts = "admin@db-1 admin@app-1 admin@nowhere.invalid ssh://admin@db-1:2222 admin@web-1";
+                let causes =
+                    ["root@db-1", "8443", "ssh admin@nowhere.invalid true", "refused", "already a node", "4 of 5"];
+                assert_fails(site, &format!("luciactl nodes add {hosts}"), &[], &causes);
+                sh(&app, "ip rule del dport 8443 table 9");
+                assert_other_architecture_gets_its_own_package(site, &db);
+                sh(&db, "mount -t tmpfs -o size=64k full /tmp");
+                assert_fails(site, "luciactl nodes add admin@db-1", &[], &["/tmp is full"]);
+                sh(&db, "umount /tmp");
+                // A site on a node would replace the root that it trusts, also once that was moved away.
+                let (node, setup) = (&fleet.servers[1], "lucia-enrollment-worker setup --name 10.73.0.14");
+                sh(node, "sh /srv/lucia/add-repository && apt-get install -y lucia");
+                for before in ["true", "mv /etc/lucia/root.pem /root"] {
+                    assert!(assert_exit(1, node, &format!("{before}; {setup}")).contains("lucia-node-agent leave"));
+                }
+                sh(node, "test ! -e /etc/lucia/worker.toml && mv /root/root.pem /etc/lucia");
 
-            alice(site).run(r"printf '\357\273\277# Ours\r\nadmin@app-1\r\n\r\n' >hosts.txt");
-            let mut guide = block("add-servers.md#add-many-with-labels");
-            let shown = finish(guide.start_next(alice(site)), &answers);
-            assert!(!shown.contains("sesame") && !sh(&db, "journalctl -b").contains("sesame"), "{shown}");
-            guide.run(alice(site));
-            block("add-servers.md#add-servers").run(alice(site));
-            assert_online(&fleet, "app-1 db-1 site-host web-1 web-2");
-            sh(site, "luciactl nodes --label role=db | grep db-1 && ! luciactl nodes --label role=db | grep app-1");
-            sh(&app, "grep '\"admin\"' /etc/lucia/agent-policy.toml; ! ls -d /tmp/tmp.*");
+                // A password for sudo, an unknown host key, and a login script that talks.
+                sh(&db, "sed -i s/NOPASSWD:// /etc/sudoers.d/admin; echo 'admin:open sesame' | chpasswd");
+                sh(&db, "usermod -s /bin/bash admin; sed -i '1i printf Welcome' /home/admin/.bashrc");
+                alice(site).run("ssh-keygen -R 10.73.0.15");
+                let (host_key, password) = (("[fingerprint])? ", "yes"), "sudo password of admin@db-1: ");
+                assert_fails(
+                    site,
+                    "luciactl nodes add admin@db-1",
+                    &[host_key, (password, "wrong")],
+                    &["sudo refused"],
+                );
+                let answers = [(password, "open sesame")];
+                assert_fails(
+                    site,
+                    "luciactl nodes add web-1=admin@db-1 ldap=admin@app-1",
+                    &answers,
+                    &["another node", "reserved"],
+                );
+                assert_fails(
+                    site,
+                    "luciactl nodes add x=admin@db-1 x=admin@app-1",
+                    &[answers[0], ("Type yes to ", "no")],
+                    &["named x too"],
+                );
+                assert_online(&fleet, "site-host web-1 web-2");
 
-            // What a server was is not enough: its agent must run, with the key that joined.
-            let add = "luciactl nodes add admin@web-2";
-            sh(node, "systemctl stop lucia-node-agent");
-            assert_fails(site, add, &[], &["not running"]);
-            sh(node, "apt-get purge -y lucia-node-agent");
-            assert!(alice(site).run(add).contains("web-2 is online"));
-            sh(node, "systemctl stop lucia-node-agent && lucia-node-agent rekey --yes");
-            assert_fails(site, add, &[], &["another node"]);
-            assert!(alice(site).run("luciactl nodes add web-9=admin@web-2").contains("web-9 is online"));
-            sh(&app, "printf '#!/bin/sh\nexit 64' | install /dev/stdin /usr/local/bin/lucia-node-agent");
-            assert_fails(site, "luciactl nodes add admin@app-1", &[], &["too old"]);
-            sh(&app, "rm /usr/local/bin/lucia-node-agent");
+                alice(site).run(r"printf '\357\273\277# Ours\r\nadmin@app-1\r\n\r\n' >hosts.txt");
+                let mut guide = block("add-servers.md#add-many-with-labels");
+                let shown = finish(guide.start_next(alice(site)), &answers);
+                assert!(!shown.contains("sesame") && !sh(&db, "journalctl -b").contains("sesame"), "{shown}");
+                guide.run(alice(site));
+                block("add-servers.md#add-servers").run(alice(site));
+                assert_online(&fleet, "app-1 db-1 site-host web-1 web-2");
+                sh(site, "luciactl nodes --label role=db | grep db-1 && ! luciactl nodes --label role=db | grep app-1");
+                sh(&app, "grep '\"admin\"' /etc/lucia/agent-policy.toml; ! ls -d /tmp/tmp.*");
 
-            // A removed server does not come back by being listed again.
-            alice(site).run("luciactl nodes remove app-1 --yes");
-            assert_fails(site, "luciactl nodes add admin@app-1", &[], &["removed"]);
-        });
+                // What a server was is not enough: its agent must run, with the key that joined.
+                let add = "luciactl nodes add admin@web-2";
+                sh(node, "systemctl stop lucia-node-agent");
+                assert_fails(site, add, &[], &["not running"]);
+                sh(node, "apt-get purge -y lucia-node-agent");
+                assert!(alice(site).run(add).contains("web-2 is online"));
+                sh(node, "systemctl stop lucia-node-agent && lucia-node-agent rekey --yes");
+                assert_fails(site, add, &[], &["another node"]);
+                assert!(alice(site).run("luciactl nodes add web-9=admin@web-2").contains("web-9 is online"));
+                sh(&app, "printf '#!/bin/sh\nexit 64' | install /dev/stdin /usr/local/bin/lucia-node-agent");
+                assert_fails(site, "luciactl nodes add admin@app-1", &[], &["too old"]);
+                sh(&app, "rm /usr/local/bin/lucia-node-agent");
+
+                // A removed server does not come back by being listed again.
+                alice(site).run("luciactl nodes remove app-1 --yes");
+                assert_fails(site, "luciactl nodes add admin@app-1", &[], &["removed"]);
+            });
+        }
     }
 }

@@ -36,17 +36,6 @@ const CHAPTERS: &[Chapter] = &[
     uninstall_without_packages,
 ];
 
-#[test]
-fn guides_for_a_sites_whole_life_work_as_written() {
-    in_a_lab("site-life", |lab| {
-        let mut fleet = ok(Quickstart::boot(lab, Suite::Bookworm, 2));
-        fleet.servers.insert("db-1".to_owned(), ok(lab.boot("db-1", 5, Suite::Bookworm)));
-        fleet.servers.values().for_each(shorten_heartbeats);
-        fleet.servers.values().chain([&fleet.site, &fleet.laptop]).for_each(remove_name_server);
-        follow_chapters(lab, &mut fleet, CHAPTERS);
-    });
-}
-
 /// Runs a shell line on this machine, with the paths as its arguments.
 pub(crate) fn on_host(line: &str, paths: &[&std::path::Path]) {
     let output = Program::Built("sh".into()).command().args(["-ec", line, "sh"]).args(paths).output().unwrap();
@@ -299,4 +288,19 @@ fn uninstall_without_packages(_: &Lab, fleet: &mut Quickstart) {
     sh(server, "test -x /usr/local/bin/luciactl && test -s /usr/local/lib/systemd/system/lucia-controller.service");
     block("uninstall.md#without-packages").run(root(server));
     assert_eq!(sh(server, "find /usr/local -name '*lucia*' ! -type d"), "");
+}
+
+mod soak_only {
+    use super::*;
+
+    #[test]
+    fn guides_for_a_sites_whole_life_work_as_written() {
+        in_a_lab("site-life", |lab| {
+            let mut fleet = ok(Quickstart::boot(lab, Suite::Bookworm, 2));
+            fleet.servers.insert("db-1".to_owned(), ok(lab.boot("db-1", 5, Suite::Bookworm)));
+            fleet.servers.values().for_each(shorten_heartbeats);
+            fleet.servers.values().chain([&fleet.site, &fleet.laptop]).for_each(remove_name_server);
+            follow_chapters(lab, &mut fleet, CHAPTERS);
+        });
+    }
 }

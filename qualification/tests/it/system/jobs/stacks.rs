@@ -493,20 +493,24 @@ fn check_node_removal_and_purge(fleet: &Quickstart, server: &Node) {
     sh(server, "docker restart shop-db-1 && docker exec shop-db-1 cat /run/secrets/key");
 }
 
-#[test]
-fn stack_outlives_reboots_kills_and_the_agent() {
-    on_both_suites("stack-faults", 1, |fleet| {
-        let server = &fleet.servers["web-1"];
-        prepare_node(fleet, server);
-        check_adoption(fleet, server);
-        sh(server, START_DOCKER_AT_BOOT);
-        sh(server, "mkdir /srv/share; echo film >/srv/share/film");
-        write_lasting_revision(fleet, "first");
-        deploy(fleet, 0);
-        sh(server, "docker exec shop-web-1 sh -ec 'echo row >/data/rows; echo row >/named/rows'");
-        check_crash_loop_is_visible_and_can_be_ended(fleet, server);
-        check_boot_without_controller_or_share(fleet);
-        check_interrupted_deploys(fleet);
-        check_node_removal_and_purge(fleet, &fleet.servers["web-1"]);
-    });
+mod soak_only {
+    use super::*;
+
+    #[test]
+    fn stack_outlives_reboots_kills_and_the_agent() {
+        on_both_suites("stack-faults", 1, |fleet| {
+            let server = &fleet.servers["web-1"];
+            prepare_node(fleet, server);
+            check_adoption(fleet, server);
+            sh(server, START_DOCKER_AT_BOOT);
+            sh(server, "mkdir /srv/share; echo film >/srv/share/film");
+            write_lasting_revision(fleet, "first");
+            deploy(fleet, 0);
+            sh(server, "docker exec shop-web-1 sh -ec 'echo row >/data/rows; echo row >/named/rows'");
+            check_crash_loop_is_visible_and_can_be_ended(fleet, server);
+            check_boot_without_controller_or_share(fleet);
+            check_interrupted_deploys(fleet);
+            check_node_removal_and_purge(fleet, &fleet.servers["web-1"]);
+        });
+    }
 }
