@@ -1,12 +1,13 @@
 //! Monitoring: a real agent with containers and checks, and `luciactl top` on its node.
 
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use lucia_qualification::demo::measure::read_agent_usage;
 use lucia_qualification::docker;
 use lucia_qualification::wait::wait_every;
 use lucia_tests::sim::Failure;
+use tokio::time::Instant;
 
 use super::{ContainerFleet, as_owner};
 use crate::cost;
