@@ -76,7 +76,7 @@ impl NetworkProbe<'_> {
     pub async fn run(self, now: UnixTime) -> CheckOutcome {
         let started = Instant::now();
         let exchange = async {
-            let (stream, certificate_end) = self.connect().await?;
+            let (stream, certificate_end) = self.connect(now).await?;
             let answer = match self.http {
                 Some(http) => request(stream, http).await?,
                 None => "connected".to_owned(),
@@ -102,8 +102,8 @@ impl NetworkProbe<'_> {
         format!("no answer within {}", format_duration(self.limit))
     }
 
-    /// Also returns the end of the server's certificate.
-    async fn connect(&self) -> Result<(Box<dyn Stream>, Option<UnixTime>), String> {
+    /// Also returns the first end in the server's chain. A certificate that has ended already was not needed.
+    async fn connect(&self, now: UnixTime) -> Result<(Box<dyn Stream>, Option<UnixTime>), String> {
         let ServerAddress { host, port } = self.server;
         let handshake = async |_, tcp| {
             let tcp: Box<dyn Stream> = Box::new(tcp);
@@ -111,9 +111,9 @@ impl NetworkProbe<'_> {
             let name = ServerName::try_from(host.to_owned()).map_err(|_| "no certificate can have this host's name")?;
             let tls = TlsConnector::from(Arc::clone(config)).connect(name, tcp).await;
             let tls = tls.map_err(|error| describe_tls_error(&error))?;
-            let certificate =
-                tls.get_ref().1.peer_certificates().and_then(|chain| PeerCertificate::from_der(chain.first()?));
-            let end = certificate.ok_or("the certificate's end cannot be read")?.not_after;
+            let chain = tls.get_ref().1.peer_certificates().unwrap_or_default().iter();
+            let ends = chain.filter_map(|der| Some(PeerCertificate::from_der(der)?.not_after));
+            let end = ends.filter(|end| *end >= now).min().ok_or("the certificate's end cannot be read")?;
             Ok::<_, &str>((Box::new(tls) as Box<dyn Stream>, Some(end)))
         };
         Dialer::new(host, port).connect(self.limit, handshake).await.map_err(|error| match error {

@@ -115,10 +115,15 @@ fn new_ca() -> CertifiedIssuer<'static, KeyPair> {
     CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap()
 }
 
-fn server_config(ca: &CertifiedIssuer<'static, KeyPair>, name: &str, last_year: i32) -> ServerConfig {
-    let (mut params, key) = (CertificateParams::new(vec![name.to_owned()]).unwrap(), KeyPair::generate().unwrap());
-    (params.not_before, params.not_after) = (date_time_ymd(2020, 1, 1), date_time_ymd(last_year, 1, 1));
-    let chain = vec![params.signed_by(&key, ca).unwrap().der().clone()];
+/// The chain has a certificate for each year in which one ends.
+fn server_config(ca: &CertifiedIssuer<'static, KeyPair>, name: &str, last_years: &[i32]) -> ServerConfig {
+    let key = KeyPair::generate().unwrap();
+    let certify = |last_year: &i32| {
+        let mut params = CertificateParams::new(vec![name.to_owned()]).unwrap();
+        (params.not_before, params.not_after) = (date_time_ymd(2020, 1, 1), date_time_ymd(*last_year, 1, 1));
+        params.signed_by(&key, ca).unwrap().der().clone()
+    };
+    let chain = last_years.iter().map(certify).collect();
     let builder = ServerConfig::builder_with_provider(lucia_daemon::tls::crypto_provider());
     let builder = builder.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
     builder.with_single_cert(chain, PrivateKeyDer::try_from(key.serialize_der()).unwrap()).unwrap()
@@ -131,11 +136,13 @@ async fn certificate_must_be_trusted_and_not_end_soon() {
     scratch.put(&ROOTS_FILE[1..], &ca.pem());
     let two_weeks = Duration::from_hours(14 * 24);
     for (server, left, expected) in [
-        (server_config(&ca, "127.0.0.1", 2090), two_weeks, Passed),
-        (server_config(&ca, "127.0.0.1", 2090), two_weeks - Duration::from_secs(1), Warning),
-        (server_config(&ca, "127.0.0.1", 2021), two_weeks, Critical),
-        (server_config(&ca, "other.test", 2090), two_weeks, Critical),
-        (server_config(&new_ca(), "127.0.0.1", 2090), two_weeks, Critical),
+        (server_config(&ca, "127.0.0.1", &[2090]), two_weeks, Passed),
+        (server_config(&ca, "127.0.0.1", &[2090]), two_weeks - Duration::from_secs(1), Warning),
+        (server_config(&ca, "127.0.0.1", &[2021]), two_weeks, Critical),
+        (server_config(&ca, "127.0.0.1", &[2095, 2090]), Duration::from_hours(1), Warning),
+        (server_config(&ca, "127.0.0.1", &[2090, 2021]), two_weeks, Passed),
+        (server_config(&ca, "other.test", &[2090]), two_weeks, Critical),
+        (server_config(&new_ca(), "127.0.0.1", &[2090]), two_weeks, Critical),
     ] {
         for has_request in [false, true] {
             let (port, task) = serve(Some(server.clone()), response(200, &[])).await;
