@@ -26,6 +26,8 @@ pub struct OomWatch {
     lacks_line: bool,
     /// Whether the journal was read again after the counter had stopped, since a line arrives after its kill.
     is_settled: bool,
+    /// The latest line that was read. An earlier one would name a container differently once that is removed.
+    newest_line: String,
     /// Each victim and its last kill, the latest first.
     victims: Vec<(String, UnixTime)>,
 }
@@ -49,8 +51,10 @@ impl OomWatch {
             self.lacks_line |= former.is_some_and(|former| former != count);
             is_complete = lines.is_ok();
             self.is_settled = is_complete && former == self.count;
-            let lines = lines.unwrap_or_default();
-            let found = parse_victims(&String::from_utf8_lossy(&lines), root.is_container(), containers);
+            let text = String::from_utf8_lossy_owned(lines.unwrap_or_default());
+            let unread = Vec::from_iter(text.lines().take_while(|line| *line != self.newest_line));
+            let found = parse_victims(&unread, root.is_container(), containers);
+            unread.first().into_iter().for_each(|line| (*line).clone_into(&mut self.newest_line));
             found.into_iter().rev().for_each(|victim| self.add_victim(victim));
             // The kernel limits its messages, and a journal need not collect them.
             if self.is_settled && self.lacks_line {
@@ -64,12 +68,10 @@ impl OomWatch {
 
     /// Earlier victims stay, even if one that is killed again and again has pushed their lines out of view.
     fn add_victim(&mut self, victim: (String, UnixTime)) {
-        if !self.victims.contains(&victim) {
-            self.victims.retain(|(other, _)| *other != victim.0);
-            self.victims.insert(0, victim);
-            self.victims.truncate(VICTIMS_MAX);
-            self.lacks_line = false;
-        }
+        self.victims.retain(|(other, _)| *other != victim.0);
+        self.victims.insert(0, victim);
+        self.victims.truncate(VICTIMS_MAX);
+        self.lacks_line = false;
     }
 }
 
@@ -79,9 +81,9 @@ fn count_kills(root: &Root) -> Option<u64> {
     read::text(&root.join(file), 1 << 16)?.lines().find_map(|line| line.strip_prefix("oom_kill ")?.parse().ok())
 }
 
-fn parse_victims(lines: &str, is_container: bool, containers: &[ListedService]) -> Vec<(String, UnixTime)> {
+fn parse_victims(lines: &[&str], is_container: bool, containers: &[ListedService]) -> Vec<(String, UnixTime)> {
     let mut victims: Vec<(String, UnixTime)> = Vec::new();
-    for line in lines.lines() {
+    for line in lines {
         let Some((stamp, message)) = line.split_once(' ') else { continue };
         let at = stamp.split_once('.').and_then(|(seconds, _)| seconds.parse().ok()).map(UnixTime::from_secs);
         // A container has no kernel log, and its systemd knows only the unit.
@@ -145,7 +147,8 @@ mod tests {
         ];
         let containers = [serde_json::from_value(listed).unwrap()];
         let found = |is_container| {
-            let victims = parse_victims(&lines.concat(), is_container, &containers);
+            let victims =
+                parse_victims(&Vec::from_iter(lines.iter().flat_map(|line| line.lines())), is_container, &containers);
             Vec::from_iter(victims.iter().map(|(victim, at)| format!("{} {victim}", at.secs())))
         };
         let expected = [
@@ -183,6 +186,18 @@ mod tests {
             scratch.put("proc/vmstat", &format!("pgfault 3\noom_kill {count}\n"));
             let found = watch.read_victims(&scratch.root(), &runner, &[], UnixTime::from_secs(now)).await;
             assert_eq!((runner.take_calls().len(), found.faults.count, found.is_complete), expected, "{count} {now}");
+        }
+    }
+
+    #[tokio::test]
+    async fn removed_container_stays_one_victim_under_its_name() {
+        let (scratch, mut watch, id) = (Scratch::new(), OomWatch::default(), "a".repeat(64));
+        let listed = serde_json::json!({"Id": id, "Names": ["/db"], "State": "", "Status": "", "Labels": {}});
+        let runner = FakeRunner::new(move |_| ScriptedResult::Output(kill(9, &format!("/docker/{id}"), "java")));
+        scratch.put("proc/vmstat", "oom_kill 1\n");
+        for containers in [vec![serde_json::from_value(listed).unwrap()], Vec::new()] {
+            let found = watch.read_victims(&scratch.root(), &runner, &containers, UnixTime::from_secs(10)).await;
+            assert_eq!((found.faults.count, found.faults.first[0].name.as_str()), (1, "java in container db"));
         }
     }
 
