@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use lucia_people::api::alerts::findings::{
     AlertFinding, FAILURE_SHOWN_FOR, diagnosis_findings, failed_jobs_by_node, notices, schedule_findings,
-    site_findings, undetermined_kinds,
+    site_findings, uncovered_check_finding, undetermined_kinds,
 };
 use lucia_people::api::alerts::kinds::AlertKind;
 use lucia_people::api::alerts::{AlertNode, AlertsView, UnsentAlert};
@@ -239,25 +239,30 @@ impl Parts {
         let now = self.clock.now();
         let drafts = self.orders.list_matching(|_, head| now.since(head.issued_at) < FAILURE_SHOWN_FOR);
         let failed = failed_jobs_by_node(&drafts, now);
-        let mut shared_room = SHARED_FINDINGS;
-        let node = |row: ServerRow| {
+        let diagnose = |row: ServerRow| {
             let (line, updates) = (&row.line, row.software.as_ref().map(|software| &software.updates));
             let notices = notices(line, updates, failed.get(&line.node_id).map_or(&[], Vec::as_slice));
             // Of a node that has gone silent, only the end of its certificate is known.
             let is_silent = line.state == Liveness::Stale && line.last_seen_at.is_some();
             let diagnosis = row.diagnose(now);
-            let mut findings: Vec<_> = diagnosis_findings(line, &diagnosis)
+            let findings: Vec<_> = diagnosis_findings(line, &diagnosis)
                 .chain(notices)
                 .filter(|it| !is_silent || it.name == AlertKind::CertificateExpired.name())
                 .collect();
-            let muted_alerts: List<_, _> = line.mutes.iter().filter_map(|mute| mute.only.clone()).collect();
-            let unlisted = split_off_unlisted(&mut findings, &muted_alerts, &mut shared_room);
-            // A finding that does not fit has not ended.
             let mut undetermined =
                 undetermined_kinds(line, row.sample.as_ref(), row.usage.as_ref(), updates, &diagnosis);
             if row.orders.as_ref().is_some_and(|orders| orders.has_undecided_checks) {
                 undetermined.extend([AlertKind::CheckFailed, AlertKind::CheckWarning]);
             }
+            (row, findings, undetermined)
+        };
+        let diagnosed = Vec::from_iter(self.server_rows().into_iter().map(diagnose));
+        let room = room_per_node(&Vec::from_iter(diagnosed.iter().map(|(_, findings, _)| findings.len())));
+        let nodes = diagnosed.into_iter().map(|(row, mut findings, undetermined)| {
+            let line = &row.line;
+            let muted_alerts: List<_, _> = line.mutes.iter().filter_map(|mute| mute.only.clone()).collect();
+            // A finding that does not fit has not ended.
+            let unlisted = split_off_unlisted(&mut findings, &muted_alerts, room);
             let undetermined: BTreeSet<_> =
                 undetermined.into_iter().map(AlertKind::name).chain(unlisted.into_iter().map(|it| it.name)).collect();
             let snapshot = NodeSnapshot {
@@ -276,7 +281,7 @@ impl Parts {
                 hostname: line.hostname.clone(),
             };
             (snapshot, row)
-        };
+        });
         let (_, failover) = self.failover.view_and_findings();
         let maintenance = self.maintenance.view().map(|view| view.findings(now)).unwrap_or_default();
         // The list is cut at a limit, and strangers can add waiting machines.
@@ -284,23 +289,26 @@ impl Parts {
             .into_iter()
             .chain(maintenance)
             .chain(schedule_findings(&self.orders.schedules_view()))
+            .chain(self.orders.checks_without_nodes().into_iter().filter_map(|name| uncovered_check_finding(&name)))
             .chain(site_findings(&self.onboarding_view(), &drafts));
-        FleetReadings { site_findings: site.collect(), nodes: self.server_rows().into_iter().map(node).collect() }
+        FleetReadings { site_findings: site.collect(), nodes: nodes.collect() }
     }
 }
 
+/// Returns how many findings each node may list, given how many each has. So a few nodes cannot take the others' room.
+fn room_per_node(counts: &[usize]) -> usize {
+    let beyond_own = Vec::from_iter(counts.iter().filter(|count| **count > OWN_FINDINGS));
+    let fits =
+        |room: &usize| beyond_own.iter().map(|count| room.min(count) - OWN_FINDINGS).sum::<usize>() <= SHARED_FINDINGS;
+    (OWN_FINDINGS..=NODE_FINDINGS_MAX).take_while(fits).last().unwrap_or(OWN_FINDINGS)
+}
+
 /// Removes the findings for which there is no room: muted ones first, and then the least severe.
-fn split_off_unlisted(
-    findings: &mut Vec<AlertFinding>,
-    muted: &[AlertSelector],
-    shared_room: &mut usize,
-) -> Vec<AlertFinding> {
-    let listed = findings.len().min(NODE_FINDINGS_MAX).min(OWN_FINDINGS + *shared_room);
-    if listed < findings.len() {
+fn split_off_unlisted(findings: &mut Vec<AlertFinding>, muted: &[AlertSelector], room: usize) -> Vec<AlertFinding> {
+    if room < findings.len() {
         findings.sort_by_key(|it| (muted.iter().any(|only| it.is_selected_by(only)), Reverse(it.severity)));
     }
-    *shared_room -= listed.saturating_sub(OWN_FINDINGS);
-    findings.split_off(listed)
+    findings.split_off(room.min(findings.len()))
 }
 
 #[cfg(test)]
@@ -314,17 +322,22 @@ mod tests {
         let finding = |kind, number: usize| AlertFinding::new(kind, Some(&number.to_string()), "a", "b").unwrap();
         let warnings = (0..20).map(|number| finding(AlertKind::DiskFull, number));
         let all = Vec::from_iter(warnings.chain((0..CHECKS_MAX).map(|number| finding(AlertKind::CheckFailed, number))));
-        // The mute and the room; then the warnings and checks that are listed, and the room that is left.
-        for (muted, mut room, expected) in [
-            ("offline", SHARED_FINDINGS, (20, CHECKS_MAX, SHARED_FINDINGS + OWN_FINDINGS - all.len())),
-            ("offline", 4, (0, 20, 0)),
-            ("check-failed", 0, (16, 0, 0)),
-        ] {
+        // The mute and the room; then the warnings and checks that are listed.
+        for (muted, room, expected) in
+            [("offline", NODE_FINDINGS_MAX, (20, CHECKS_MAX)), ("offline", 20, (0, 20)), ("check-failed", 16, (16, 0))]
+        {
             let mut listed = all.clone();
-            let unlisted = split_off_unlisted(&mut listed, &[muted.parse().unwrap()], &mut room);
+            let unlisted = split_off_unlisted(&mut listed, &[muted.parse().unwrap()], room);
             let count = |kind: AlertKind| listed.iter().filter(|it| it.name == kind.name()).count();
-            assert_eq!((count(AlertKind::DiskFull), count(AlertKind::CheckFailed), room), expected);
+            assert_eq!((count(AlertKind::DiskFull), count(AlertKind::CheckFailed)), expected);
             assert_eq!(listed.len() + unlisted.len(), all.len());
         }
+    }
+
+    #[test]
+    fn nodes_with_many_findings_share_the_room_equally() {
+        assert_eq!(room_per_node(&[3, 5000, 40]), NODE_FINDINGS_MAX);
+        assert_eq!(room_per_node(&[[300; 32].as_slice(), &[16; 9000]].concat()), 16 + 128);
+        assert_eq!(room_per_node(&[17; 5000]), OWN_FINDINGS);
     }
 }

@@ -355,6 +355,15 @@ fn check_has_recovered_only_once_it_passes() {
 }
 
 #[test]
+fn every_check_of_one_node_is_reported() {
+    let (mut world, checks) = (AlertWorld::new(1), lucia_proto::base::limits::CHECKS_MAX);
+    let warning = |number: usize| AlertFinding::new(AlertKind::CheckWarning, Some(&number.to_string()), "a", "b");
+    world.nodes[0].findings = (0..checks).filter_map(warning).collect();
+    world.run(HOUR);
+    assert_eq!(world.sent.iter().map(|(.., it)| it.notification.data.count as usize).sum::<usize>(), checks);
+}
+
+#[test]
 fn receivers_filter_by_severity_name_label_and_time() {
     let filters = [
         ("night", "quiet-hours = ['Sun 23:00-01:00', 'Tue-Sat 00:00-24:00']"),

@@ -7,6 +7,7 @@ use lucia_people::api::jobs::WaitReason;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::node::agent::SupportedKinds;
 use lucia_proto::orders::OrderKind;
+use lucia_proto::owners::checks::CheckName;
 use lucia_proto::register::RegisteredNode;
 
 use super::Orders;
@@ -31,6 +32,20 @@ impl Orders {
             all.iter_mut().for_each(|(check, nodes)| nodes.extend(check.judge(&report).map(|judged| judged.line)));
         }
         all
+    }
+
+    /// Returns the checks whose nodes were all removed, or have lost their label.
+    pub(in crate::parts) fn checks_without_nodes(&self) -> Vec<CheckName> {
+        let mut left = lock(&self.active_checks).clone();
+        let Some(register) = self.fleet.register() else { return Vec::new() };
+        for node in register.members() {
+            if left.is_empty() {
+                break;
+            }
+            let report = self.node_check_report(node);
+            left.retain(|check| check.judge(&report).is_none());
+        }
+        left.iter().map(|check| check.name.clone()).collect()
     }
 
     /// Returns a node's findings, worst first, and whether one may be missing because it has not run often enough.

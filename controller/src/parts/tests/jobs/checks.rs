@@ -130,4 +130,9 @@ fn check_follows_its_label_and_a_refusal_is_a_finding() {
     assert_eq!((story.accept_next_order(&other), story.check_line().nodes.count), (Some(id), 2));
     story.world.set_labels(story.node.id(), "role=db");
     assert_eq!((story.check_alerts().0.as_str(), story.check_line().nodes.count), ("", 1));
+    let site_alerts = || story.world.parts.fleet_readings().site_findings.into_iter();
+    let uncovered = || site_alerts().filter(|it| it.is_selected_by(&"check-warning:shop".parse().unwrap())).count();
+    assert_eq!(uncovered(), 0);
+    story.world.set_labels(other.id(), "role=db");
+    assert_eq!(uncovered(), 1);
 }

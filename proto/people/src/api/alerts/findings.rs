@@ -12,6 +12,7 @@ use lucia_proto::node::heartbeat::UpdateState;
 use lucia_proto::node::phase::MachinePhase;
 use lucia_proto::node::usage::UsageDetail;
 use lucia_proto::orders::OrderKind;
+use lucia_proto::owners::checks::CheckName;
 use serde::{Deserialize, Serialize};
 
 use super::kinds::{AlertKind, AlertName, Severity};
@@ -270,6 +271,14 @@ pub fn schedule_findings(view: &SchedulesView) -> Vec<AlertFinding> {
     problems
         .filter_map(|one| AlertFinding::new(AlertKind::Schedule, Some(&one.subject), &one.summary, &one.text))
         .collect()
+}
+
+/// Returns the finding for a check that no node runs, and which therefore can never fail.
+#[must_use]
+pub fn uncovered_check_finding(name: &CheckName) -> Option<AlertFinding> {
+    let text =
+        format!("the check {name} covers no node. Add it again for other nodes, or run: luciactl checks remove {name}");
+    AlertFinding::new(AlertKind::CheckWarning, Some(name.as_str()), &format!("check {name} covers no node"), &text)
 }
 
 /// Stands in for [`failover_findings`] while they cannot be read, so that the site does not look healthy.
