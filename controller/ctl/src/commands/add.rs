@@ -63,7 +63,7 @@ problems! {
             ["To choose another:\n  luciactl nodes add NAME={to}\nTo replace that node with this server, run luciactl machines approve \
               here, and the command that it prints there."];
         Barred = "node_removed", FAILED, ["its key was removed from the fleet, or belongs to no node in the register"],
-            ["Run lucia-node-agent leave on it, and add it again. It then needs another name, or luciactl machines approve."];
+            ["Run lucia-node-agent leave on it, and add it again."];
         SecondOwner(key: Fingerprint) = "job_pending", FAILED, ["its approval is signed, and needs a second owner"],
             ["Once they have run luciactl sign, run the same command again. They need its fingerprint, which they can read \
               on it with lucia-node-agent key fingerprint:\n  {key}"];
