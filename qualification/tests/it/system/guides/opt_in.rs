@@ -17,8 +17,10 @@ use crate::fleet::{eventually, make_owner_keys_cheap_to_unlock, ok, sh};
 /// A release's copy of the script would otherwise use its public address.
 const ADD_REPOSITORY: &str = "add-repository file:/srv/lucia";
 
+const SERVERS: u8 = 10;
+
 fn start_fleet(lab: &Lab) -> Quickstart {
-    let mut fleet = ok(Quickstart::boot(lab, Suite::Trixie, 2));
+    let mut fleet = ok(Quickstart::boot(lab, Suite::Trixie, SERVERS));
     for server in fleet.servers.values() {
         sh(server, "useradd -m admin");
     }
@@ -82,8 +84,12 @@ fn installed_version(machine: &Node, package: &str) -> String {
 /// Each server has run a script since the call, so its state is not one that the site remembers.
 fn assert_managed(fleet: &Quickstart, agent_version: &str) {
     let shown = owner(fleet).run("luciactl --json exec --all --yes -c 'echo runs $(lucia-node-agent --version)'");
-    assert_eq!(shown.matches(&format!("runs lucia-node-agent {agent_version}")).count(), 2, "{shown}");
-    assert_eq!(sh(&fleet.site, "luciactl nodes").matches("Online").count(), 2);
+    assert_eq!(
+        shown.matches(&format!("runs lucia-node-agent {agent_version}")).count(),
+        usize::from(SERVERS),
+        "{shown}"
+    );
+    assert_eq!(sh(&fleet.site, "luciactl nodes").matches("Online").count(), usize::from(SERVERS));
 }
 
 #[test]
@@ -97,6 +103,7 @@ fn previous_release_upgrades_as_the_guide_says() {
     let lab = ok(Lab::new(&built_program("lucia-qualification"), &scratch.0, &repository));
     let fleet = start_fleet(&lab);
     add_key(&fleet, "visitor");
+    owner(&fleet).run("luciactl nodes label web-1,web-3 role=web");
     ok(set_up_backups(&fleet.site, "backup.md#set-up-backups"));
     let old = installed_version(&fleet.site, "lucia-controller");
 
@@ -109,6 +116,13 @@ fn previous_release_upgrades_as_the_guide_says() {
     upgrade_with_apt(&fleet.laptop);
     let new = installed_version(&fleet.site, "lucia-controller");
     assert_ne!(new, old, "the release needs a higher version than the previous one");
+    sh(&fleet.site, "lucia-enrollment-worker setup; test -s /etc/lucia/browser-ca.pem");
+    owner(&fleet).run("luciactl account share-key");
+    block("upgrade.md#sign-your-labels").run(owner(&fleet));
+    assert_eq!(
+        owner(&fleet).run("luciactl --json exec --label role=web --yes -c 'echo $((6 * 7))x'").matches("42x").count(),
+        2
+    );
     assert_managed(&fleet, &old);
     add_key(&fleet, "laptop");
     assert_keys_installed(&fleet, 2);
@@ -116,16 +130,17 @@ fn previous_release_upgrades_as_the_guide_says() {
     assert!(deploy(&fleet, 3, "2>&1 || true").contains("too old"));
     owner(&fleet).run("luciactl stack start shop --yes");
 
-    let by_apt = &fleet.servers["web-2"];
-    upgrade_with_apt(by_apt);
+    upgrade_with_apt(&fleet.servers["web-2"]);
     let update = block("agent-updates.md#update-the-fleet/2").with("target/packages", REPOSITORY);
-    update.with("--all", "web-1 --no-wait").run(owner(&fleet));
+    update.with("--then 25% --pause 15m", "--no-wait").run(owner(&fleet));
     // A trial takes up to ten minutes.
     let confirmed = format!("lucia-node-agent status | grep 'replaced {old}, and was confirmed'");
     for server in fleet.servers.values() {
         sh(server, &format!("for try in $(seq 660); do {confirmed} && break; sleep 1; done; {confirmed}"));
     }
     assert_managed(&fleet, &new);
+    owner(&fleet).run("luciactl exec --all --yes -c 'lucia-node-agent policy allow schedule check top'");
+    owner(&fleet).run("luciactl checks add ssh --label role=web --tcp 127.0.0.1:22 --yes; luciactl top web-3");
     owner(&fleet).run("luciactl stack start shop --yes");
     assert_eq!(sh(with_stack, "docker ps -q"), containers);
     let assert_runs = |version: &str| assert_eq!(describe_stack(with_stack), stack.replacen('2', version, 1));
