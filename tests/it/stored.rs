@@ -23,6 +23,10 @@ fn releases_with(file: &str) -> Vec<PathBuf> {
     releases
 }
 
+fn is_before_0_5(release: &Path) -> bool {
+    release.ends_with("0.3.0") || release.ends_with("0.4.0")
+}
+
 /// Starts the site twice, since the second start reads what the first has converted.
 fn assert_site_opens(release: &Path, machines: &Machines) {
     machines.publish_register();
@@ -30,7 +34,7 @@ fn assert_site_opens(release: &Path, machines: &Machines) {
         machines.run("root@site$ lucia-controller doctor").assert_success();
         let _controller = machines.start_controller();
         assert_listings(release, "site.txt", WORKER_RUNS, |command| machines.run(command));
-        if ["0.3.0", "0.4.0"].iter().any(|version| release.ends_with(version)) {
+        if is_before_0_5(release) {
             let history = machines.run("root@site$ luciactl nodes history web-1 --json").assert_success();
             let is_unknown = |name: &&str| !history.contains(name);
             let later = ["swap", "diskRead", "diskWritten", "ioWait", "Pressure", "mount", "containers"];
@@ -76,7 +80,11 @@ fn owners_keep_their_keys_and_what_they_confirmed() {
         // With --yes, this needs the script that alice's computer has confirmed.
         machines.run("alice@laptop$ luciactl exec web-1 --script disk-usage --yes --no-wait").assert_success();
         let by_label = machines.run("alice@laptop$ luciactl exec --label rack=b --script disk-usage --yes --no-wait");
-        assert!(by_label.errors.contains("luciactl nodes label --confirm"), "{by_label:?}");
+        if is_before_0_5(&release) {
+            assert!(by_label.errors.contains("luciactl nodes label --confirm"), "{by_label:?}");
+        } else {
+            by_label.assert_success();
+        }
     }
 }
 

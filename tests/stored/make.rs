@@ -39,14 +39,12 @@ fn store_release() {
     let version = shell(UNPACK_PROGRAMS, &[&packages, scratch.path()]);
     let (release, programs) = (Path::new(STORED).join(version.trim()), scratch.path().join("usr/bin"));
     fs::create_dir(&release).expect("a release's folder is made once, and never changed");
-    play_story(version.trim(), &packages, &release, scratch.path());
+    play_story(&packages, &release, scratch.path());
     record_listings(&release, &programs);
-    if release.join("backup.tar.age").exists() {
-        move_to_postgres(&release, &programs);
-    }
+    move_to_postgres(&release, &programs);
 }
 
-fn play_story(version: &str, packages: &Path, release: &Path, scratch: &Path) {
+fn play_story(packages: &Path, release: &Path, scratch: &Path) {
     let helper = built_programs().join("lucia-qualification");
     let lab = Lab::new(&helper, &scratch.join("disks"), packages).unwrap();
     let boot = |(name, number)| (name, lab.boot(name, number, Suite::Trixie).unwrap());
@@ -66,14 +64,14 @@ fn play_story(version: &str, packages: &Path, release: &Path, scratch: &Path) {
     let (adguard, _) = peers.adguard().unwrap();
     #[expect(clippy::disallowed_methods, reason = "the story shows its progress")]
     let mut story = std::process::Command::new(Path::new(STORED).join("story.sh"));
-    story.current_dir(release).env("VERSION", version).env("ADGUARD", &adguard.url).env("MACHINES", scratch);
+    story.current_dir(release).env("ADGUARD", &adguard.url).env("MACHINES", scratch);
     assert!(story.status().unwrap().success(), "the story failed; delete {} before the next try", release.display());
 }
 
 /// Each file gets fresh copies, as its test does.
 fn record_listings(release: &Path, programs: &Path) {
-    let files = ["site", "owners", "connector", "node", "edge"].map(|name| (name, release.join(format!("{name}.txt"))));
-    for (name, file) in files.into_iter().filter(|(_, file)| file.exists()) {
+    for name in ["site", "owners", "connector", "node", "edge"] {
+        let file = release.join(format!("{name}.txt"));
         let machines = Machines::with_site(release, programs);
         let _controller = machines.start_controller();
         if name == "node" {
@@ -81,6 +79,7 @@ fn record_listings(release: &Path, programs: &Path) {
             record(&file, |command| node.run(command));
             continue;
         }
+        let _worker = (name == "owners").then(|| machines.start("root@site$ lucia-enrollment-worker run"));
         let _connector = (name == "connector").then(|| machines.start_connector());
         match name {
             "owners" => machines.unpack("laptop"),

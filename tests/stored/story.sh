@@ -1,11 +1,10 @@
 #!/usr/bin/env bash
 # Gives a fleet some of everything, and archives what its machines stored. make.rs runs this in the release's folder, with
-# VERSION, ADGUARD (a URL), and MACHINES (a directory with a program for each machine, which runs a command there).
+# ADGUARD (a URL) and MACHINES (a directory with a program for each machine, which runs a command there).
 # shellcheck disable=SC2016 # The machines' shells expand these.
 set -euo pipefail
 
 url=https://controller.example.org:8443
-is_0_3() { [[ $VERSION = 0.3.* ]]; }
 
 on() { "$MACHINES/$1" env -i PATH=/usr/sbin:/usr/bin HOME=/root DEBIAN_FRONTEND=noninteractive sh -ec "cd; $2"; }
 as() { "$MACHINES/laptop" env -i PATH=/usr/bin /usr/sbin/runuser -u "$1" -- sh -ec "cd; $2"; }
@@ -19,23 +18,13 @@ eventually() {
   "$@"
 }
 
-# Version 0.3 has no groups of commands.
-spell() {
-  if is_0_3; then
-    sed -E 's/^(nodes show)/node/; s/^machines (open|close)/window \1/; s/^machines$/onboarding/
-      s/^(nodes|orders|machines|account) ([a-z])/\2/; /^keys add/s/--name/--label/' <<<"$1"
-  else
-    echo "$1"
-  fi
-}
-alice() { as alice "luciactl --passphrase-file passphrase $(spell "$1")"; }
-bob() { as bob "luciactl $(spell "$1")"; }
+alice() { as alice "luciactl --passphrase-file passphrase $1"; }
+bob() { as bob "luciactl $1"; }
 
 create_site() {
   install_on site 'lucia-controller lucia-enrollment-worker luciactl'
   on site 'lucia-enrollment-worker setup --name controller.example.org'
   root=$(on site 'openssl x509 -in /etc/lucia/root.pem -outform DER | sha256sum | cut -c-64')
-  is_0_3 && return
   on site 'lucia-enrollment-worker orchestrator-ca; lucia-enrollment-worker setup --registration'
   on site 'sh /usr/share/lucia/provisioning-token.sh
     openssl rand -hex 32 | install -m 0640 -g lucia-worker /dev/stdin /etc/lucia/choria.seed
@@ -53,7 +42,7 @@ add_person() {
   code=$(grep -oP '"verificationCode": ?"\K[^"]+' <<<"$application")
   eventually on site "lucia-enrollment-worker owner pending | grep $code"
   on site "lucia-enrollment-worker owner approve $code --role $2 --fingerprint $(grep -oP '"fingerprint": ?"\K[^"]+' <<<"$application")"
-  eventually as "$1" "luciactl $(spell 'account owners') ${3/--no-passphrase/}"
+  eventually as "$1" "luciactl account owners ${3/--no-passphrase/}"
 }
 
 add_people() {
@@ -63,6 +52,8 @@ add_people() {
   add_person carol viewer --no-passphrase
   add_person dave owner --no-passphrase
   on site 'lucia-enrollment-worker owner remove dave --yes'
+  on site 'lucia-enrollment-worker owner allow carol restart-service,logs --label role=web --expires 30d
+    lucia-enrollment-worker owner create-key ci --allow stack:shop --nodes "web-*" --expires 90d >/dev/null'
 }
 
 start_join() {
@@ -80,12 +71,12 @@ add_nodes() {
   for name in web-1 web-2 old-1; do
     eventually on $name 'grep Fingerprint: join.log'
     hex=$(on $name 'grep -A1 Fingerprint: join.log | sed s/Fingerprint:// | tr -dc 0-9a-f')
-    eventually on site "luciactl $(spell machines) | grep ${hex:0:4}-${hex:4:4}"
+    eventually on site "luciactl machines | grep ${hex:0:4}-${hex:4:4}"
     alice "machines approve ${hex:0:4}-${hex:4:4}-${hex:8:4} --fingerprint $hex --hostname $name --yes"
   done
   for name in web-1 web-2 old-1; do wait_until_online $name; done
   # No owner approves this one.
-  eventually on site "luciactl --json $(spell machines) | grep new-1"
+  eventually on site "luciactl --json machines | grep new-1"
   on new-1 'systemctl stop join'
   alice 'machines close'
 }
@@ -108,16 +99,42 @@ give_orders() {
   on site 'lucia-enrollment-worker roster policy set restart-service=two-owners --yes'
 }
 
+copy_and_patch() {
+  as alice 'echo Welcome >motd'
+  alice 'cp motd web-1:/etc/motd --mode 644 --yes'
+  alice 'cp web-1:/etc/hostname name --yes'
+  alice "exec web-1 -c 'echo for owners only' --private --yes"
+  { cat "${0%/*}/../../qualification/sample-packages.sh"; echo 'have tool; sample tool 2; publish'; } |
+    on web-1 'rm -f /etc/apt/sources.list /etc/apt/sources.list.d/*; sh'
+  eventually on site 'luciactl packages tool | grep "web-1 *tool"'
+  alice 'updates check web-1'
+  alice 'updates install web-1 --only tool --yes'
+  eventually on site 'luciactl updates history | grep upgraded'
+}
+
+schedule_and_watch() {
+  alice "exec --label role=web disk-usage.sh --every '2nd-Tue 04:00' --zone Europe/Berlin --name usage --yes"
+  alice 'schedules run usage --yes'
+  alice "updates install web-1 --security --every 'Tue 03:00' --zone UTC --name weekly --yes"
+  alice 'schedules pause weekly --yes'
+  alice 'checks add site --on web-1 --tcp controller.example.org:8443 --yes'
+  alice "checks add queue --label role=web -c 'echo 7 waiting; exit 1' --yes"
+  alice 'alerts set web-1 disk=97 cpu=90/15m'
+  alice 'alerts set --label role=edge cpu=off'
+  alice 'alerts mute web-1 --only disk-full:/srv --for 2d'
+}
+
 rename_and_remove() {
+  on old-1 'systemctl stop lucia-node-agent'
   alice 'nodes remove old-1 --yes'
   on web-2 'hostname db-1; echo db-1 >/etc/hostname'
-  eventually on site "luciactl --json $(spell 'nodes show web-2') | grep db-1"
+  eventually on site "luciactl --json nodes show web-2 | grep db-1"
   alice 'nodes rename web-2 db-1 --yes'
   eventually on web-2 'lucia-node-agent status --json | grep "\"hostname\":\"db-1\""'
-  eventually on site '! luciactl nodes | grep old-1'
   # These two orders stay open: one for a node that is off, and one for a second owner.
   on web-2 'systemctl stop lucia-node-agent'
   alice 'exec --node db-1 -c uptime --yes --no-wait'
+  sleep 1 # Orders of the same second are listed by their codes.
   alice 'restart --node web-1 --service ssh --yes --no-wait' || [ $? = 2 ]
 }
 
@@ -129,6 +146,10 @@ deploy_stack() {
       echo 'services: {web: {image: \"app:1\", command: sleep 9999, network_mode: none, labels: [greeting=$greeting]}}' >shop/compose.yaml"
     alice 'stack deploy shop --node web-1 --yes'
   done
+  on web-1 'systemctl stop lucia-node-agent'
+  alice 'stack stop shop --yes --no-wait'
+  alice "orders cancel $(on site 'luciactl orders --json | jq -r .drafts[0].code')"
+  on web-1 'systemctl start lucia-node-agent'
 }
 
 join_with_tokens() {
@@ -185,19 +206,19 @@ stop_and_archive() {
   eventually on web-1 "lucia-node-agent status --json | jq -e '.heartbeats > $heartbeat'"
   on web-1 'systemctl stop lucia-node-agent'
   archive web-1 "$node" etc/passwd etc/group etc/ssh/lucia-authorized-keys etc/ssh/sshd_config.d
-  if ! is_0_3; then
-    on edge-1 'systemctl stop lucia-node-agent'
-    on edge-2 'systemctl stop lucia-node-agent lucia-node-contact'
-    archive edge-1 "$node"
-    archive edge-2 "$node"
-    on site 'systemctl stop lucia-connector; systemctl restart lucia-controller; age-keygen -o recovery.key
-      mkdir /mnt/backup; lucia-enrollment-worker backup setup --to /mnt/backup/lucia --recipient $(age-keygen -y recovery.key)'
-    on site 'systemctl stop lucia-backup.timer; cat $(ls /mnt/backup/lucia/* | tail -n 1)' >backup.tar.age
-    on site 'cat recovery.key' >recovery.key
-    site+=' var/lib/lucia/worker-root-key var/lib/lucia/worker-backup var/lib/lucia/connector'
-  fi
+  on edge-1 'systemctl stop lucia-node-agent'
+  on edge-2 'systemctl stop lucia-node-agent lucia-node-contact'
+  archive edge-1 "$node"
+  archive edge-2 "$node"
+  alice 'nodes block edge-2'
+  on site 'systemctl stop lucia-connector; systemctl restart lucia-controller; age-keygen -o recovery.key
+    mkdir /mnt/backup; lucia-enrollment-worker backup setup --to /mnt/backup/lucia --recipient $(age-keygen -y recovery.key)
+    rm /etc/lucia/recovery.key'
+  eventually on site '! luciactl --json status | grep hasKeyOnHost'
+  on site 'systemctl stop lucia-backup.timer; cat $(ls /mnt/backup/lucia/* | tail -n 1)' >backup.tar.age
+  on site 'cat recovery.key' >recovery.key
+  site+=' var/lib/lucia/worker-root-key var/lib/lucia/worker-backup var/lib/lucia/connector'
   list_commands
-  # For 0.3, this is the backup of the upgrade guide.
   on site 'systemctl stop lucia-controller lucia-enrollment-worker'
   archive site "$site"
   archive laptop --exclude='.bash*' --exclude=.profile home/alice home/bob
@@ -209,27 +230,26 @@ stop_and_archive() {
 list() {
   local command
   for command in "${@:4}"; do
-    if [ "$3" = luciactl ]; then command=$(spell "$command"); fi
     echo "$2\$ $3 $command --json" >>"$1.txt"
   done
 }
 
 list_commands() {
   local code
-  list site root@site luciactl audit 'nodes events' nodes 'nodes show web-1' 'nodes show db-1' 'nodes history web-1' \
+  list site root@site luciactl 'audit export' 'nodes events' nodes 'nodes show web-1' 'nodes show db-1' 'nodes history web-1' \
     'nodes label web-1' agents updates machines orders 'orders script list' 'orders script show disk-usage' \
     'account owners' 'account token list' status
-  for code in $(on site 'luciactl orders --json | jq -r ".drafts[] | select(.kind == \"exec\" or .kind == \"stack\") | .code"'); do
+  for code in $(on site 'luciactl orders --json | jq -r ".drafts[] | select(.kind == \"exec\" or .kind == \"stack\" or .kind == \"install-updates\") | .code"'); do
     list site root@site luciactl "orders result $code"
   done
   list site root@site lucia-enrollment-worker status pending 'owner list' 'roster show' 'audit anchors'
   list owners alice@laptop luciactl 'account context list' 'account whoami' 'audit verify'
   list owners bob@laptop luciactl 'account whoami'
   list node root@web-1 lucia-node-agent status 'policy show'
-  is_0_3 && return
-  list site root@site luciactl 'keys list' 'stack list' 'stack show shop' 'join-token list'
+  list site root@site luciactl 'keys list' 'stack list' 'stack show shop' 'join-token list' schedules 'schedules show usage' checks \
+    'alerts rules web-1' 'alerts rules edge-1' 'packages tool' 'updates history'
   list site root@site lucia-enrollment-worker 'join-token list'
-  list owners alice@laptop luciactl 'stack deploy shop --node web-1 --dry-run'
+  list owners alice@laptop luciactl 'stack history shop' 'stack export shop exported'
   list node root@site luciactl 'keys list' 'stack show shop'
   list connector root@site luciactl alerts
   list edge root@edge-1 lucia-node-provision status
@@ -239,11 +259,11 @@ list_commands() {
 create_site
 add_people
 add_nodes
+copy_and_patch
 give_orders
-if ! is_0_3; then
-  deploy_stack
-  join_with_tokens
-  start_connector
-fi
+schedule_and_watch
+deploy_stack
+join_with_tokens
+start_connector
 rename_and_remove
 stop_and_archive

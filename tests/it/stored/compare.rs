@@ -31,6 +31,7 @@ pub(crate) type Place<'a> = (&'a str, &'a str);
 /// What describes the running program or its host, and not the stored data.
 const NOT_STORED: &[Place] = &[
     ("luciactl status", "/json/0/version"),
+    ("lucia-enrollment-worker status", "/json/0/controllerUrls"),
     ("lucia-node-agent status", "/json/0/run"),
     ("lucia-node-agent status", "/json/0/startId"),
     ("lucia-node-agent status", "/json/0/health/heartbeatAgeSeconds"),

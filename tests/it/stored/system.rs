@@ -36,6 +36,9 @@ const RESTORED: &[Place] = &[
     ("luciactl status", "/json/0/certificateExpiresAt"),
     ("luciactl status", "/json/0/maintenance/status/caExpiresAt"),
     ("lucia-enrollment-worker status", ""),
+    // It makes a backup, and keeps no request that was answered.
+    ("luciactl status", "/json/0/maintenance/status/backup/succeededAt"),
+    ("lucia-enrollment-worker pending", "/json/0/requests"),
     ("lucia-enrollment-worker audit anchors", ""),
     ("lucia-enrollment-worker roster show", "/json/0/issuedAt"),
     ("lucia-enrollment-worker roster show", "/json/0/sha256"),
