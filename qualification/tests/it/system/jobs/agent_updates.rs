@@ -10,6 +10,8 @@ use super::owner::{assert_ends, exec, luciactl, on_both_suites, order};
 use super::updates::publish_packages;
 use crate::fleet::{assert_exit, eventually, sh};
 
+/// The version that nodes start with. The releases that tests make have higher ones.
+pub(crate) const BUILT: &str = env!("CARGO_PKG_VERSION");
 const HOME: &str = "/usr/lib/lucia";
 const TRIAL_IS_OVER: &str = "! test -L /usr/lib/lucia/watcher";
 const LIST_HOME: &str = "find /usr/lib/lucia -printf '%p %l\\n' -type f -exec cksum {} + | sort";
@@ -62,7 +64,7 @@ fn broken_releases(fleet: &mut Quickstart) {
     shorten_trials(server, "");
     let (before, owned_by_dpkg) =
         (sh(server, LIST_HOME), "dpkg --verify lucia-node-agent | grep -v /usr/share/ || true");
-    assert_ends(fleet, &update(fleet, "0.5.0 unreadable-state", ""), "done 1", "failed its check");
+    assert_ends(fleet, &update(fleet, "9.5.0 unreadable-state", ""), "done 1", "failed its check");
     assert_eq!(sh(server, LIST_HOME), before);
 
     for (fault, setup, settings, reason) in [
@@ -75,9 +77,9 @@ fn broken_releases(fleet: &mut Quickstart) {
     ] {
         shorten_trials(server, settings);
         sh(server, &setup.replace('>', ">/etc/lucia-test-"));
-        let result = assert_ends(fleet, &update(fleet, &format!("0.5.0 {fault}"), ""), "done 1", reason);
+        let result = assert_ends(fleet, &update(fleet, &format!("9.5.0 {fault}"), ""), "done 1", reason);
         assert!(
-            result["summary"]["reason"].as_str().unwrap().starts_with("0.5.0 was rolled back to 0.4.0"),
+            result["summary"]["reason"].as_str().unwrap().starts_with(&format!("9.5.0 was rolled back to {BUILT}")),
             "{result}"
         );
         if fault == "exit-at-once" {
@@ -87,7 +89,7 @@ fn broken_releases(fleet: &mut Quickstart) {
             assert!(!result["output"].as_str().unwrap().contains("lucia-node-agent"), "{result}");
         }
         sh(server, "rm -f /etc/lucia-test-trial-limit");
-        assert_settles_on(server, "0.4.0");
+        assert_settles_on(server, BUILT);
     }
 
     shorten_trials(server, "");
@@ -110,7 +112,7 @@ fn every_broken_release_ends_on_the_former_one() {
 fn hostile_controller(fleet: &Quickstart, server: &Node) {
     let (before, pause) = (sh(server, LIST_HOME), "pkill -f 'lucia-node-agent managed-run$' --signal");
     sh(server, &format!("{pause} STOP"));
-    let code = update(fleet, "0.6.0", "");
+    let code = update(fleet, "9.6.0", "");
     edit_second_chunks(fleet, "body = zeroblob(length(body))");
     sh(server, &format!("{pause} CONT"));
     assert_ends(fleet, &code, "refused", "not the one that was signed");
@@ -129,7 +131,7 @@ fn stall_download(fleet: &Quickstart, server: &Node) -> String {
     eventually(&fleet.site, "luciactl agents -o wide | grep web-1 | grep -v 'update-agent: forbidden'");
     let pause = "pkill -f 'lucia-node-agent managed-run$' --signal";
     sh(server, &format!("{pause} STOP"));
-    let code = update(fleet, "0.7.0", "");
+    let code = update(fleet, "9.7.0", "");
     edit_second_chunks(fleet, "id = id || '-hidden'");
     sh(server, &format!("{pause} CONT"));
     eventually(server, &format!("journalctl -u 'lucia-update-agent-{code}' | grep 'trying again'"));
@@ -187,45 +189,45 @@ fn full_and_read_only_disks(fleet: &Quickstart, server: &Node) {
     let size = format!("$(( $(du -sk {HOME} | cut -f1) + 2048 ))k");
     sh(server, &format!("mkdir /small && mount -t tmpfs -o mode=755,size={size} x /small && cp -a {HOME}/. /small"));
     sh(server, &format!("mount --bind /small {HOME}"));
-    assert_ends(fleet, &update(fleet, "0.6.1", ""), "refused", "MiB in /usr/lib/lucia, which has");
+    assert_ends(fleet, &update(fleet, "9.6.1", ""), "refused", "MiB in /usr/lib/lucia, which has");
     sh(server, "mount -o remount,ro /small");
-    assert_ends(fleet, &update(fleet, "0.6.1", ""), "refused", "MiB in /usr/lib/lucia, which is read-only");
+    assert_ends(fleet, &update(fleet, "9.6.1", ""), "refused", "MiB in /usr/lib/lucia, which is read-only");
     assert_eq!(sh(server, LIST_HOME), before);
     sh(server, &format!("umount --lazy {HOME} /small"));
 }
 
 fn stopped_controller(fleet: &Quickstart, server: &Node) {
     sh(server, "echo 180 >/etc/lucia-test-trial-stable; echo 12 >/etc/lucia-test-trial-limit");
-    let code = update(fleet, "0.6.2", "");
-    eventually(server, &format!("grep -F 0.6.2 {HOME}/agent/release.json"));
+    let code = update(fleet, "9.6.2", "");
+    eventually(server, &format!("grep -F 9.6.2 {HOME}/agent/release.json"));
     sh(&fleet.site, "systemctl stop lucia-controller");
     eventually(server, TRIAL_IS_OVER);
     sh(&fleet.site, "systemctl start lucia-controller");
-    assert_ends(fleet, &code, "done 1", "0.6.2 was rolled back");
+    assert_ends(fleet, &code, "done 1", "9.6.2 was rolled back");
     sh(server, "rm /etc/lucia-test-trial-limit");
     shorten_trials(server, "");
-    assert_ends(fleet, &update(fleet, "0.6.2", ""), "done 0", "confirmed");
+    assert_ends(fleet, &update(fleet, "9.6.2", ""), "done 0", "confirmed");
 }
 
 fn root_ends_trials(fleet: &Quickstart, server: &Node) {
     sh(server, "echo 180 >/etc/lucia-test-trial-stable");
-    let first = update(fleet, "0.6.3", "");
-    wait_for_trial(server, "0.6.3");
-    let second = update(fleet, "0.6.1", "--downgrade");
+    let first = update(fleet, "9.6.3", "");
+    wait_for_trial(server, "9.6.3");
+    let second = update(fleet, "9.6.1", "--downgrade");
     eventually(server, "lucia-node-agent status | grep -c 'update-agent.*accepted' | grep -vx 0");
-    sh(server, &format!("grep -F 0.6.3 {HOME}/agent/release.json"));
+    sh(server, &format!("grep -F 9.6.3 {HOME}/agent/release.json"));
     sh(
         server,
         &format!("systemctl kill --signal STOP lucia-agent-watch; {HOME}/watcher/lucia-node-agent release rollback"),
     );
-    assert_ends(fleet, &first, "done 1", "0.6.3 was rolled back to 0.6.2: root asked");
-    wait_for_trial(server, "0.6.1");
+    assert_ends(fleet, &first, "done 1", "9.6.3 was rolled back to 9.6.2: root asked");
+    wait_for_trial(server, "9.6.1");
     sh(server, "lucia-node-agent release confirm");
-    assert_ends(fleet, &second, "done 0", "0.6.1 replaced 0.6.2");
-    assert_settles_on(server, "0.6.1");
+    assert_ends(fleet, &second, "done 0", "9.6.1 replaced 9.6.2");
+    assert_settles_on(server, "9.6.1");
     assert_exit(1, server, "lucia-node-agent release rollback");
     // The verdict reaches the controller in a heartbeat, which can come after the job's result.
-    eventually(&fleet.site, "luciactl agents -o wide | grep web-1 | grep -F '0.6.1 confirmed'");
+    eventually(&fleet.site, "luciactl agents -o wide | grep web-1 | grep -F '9.6.1 confirmed'");
     let again = luciactl(fleet, "agents update /tmp/release --node web-1 --yes", &[]).unwrap();
     assert!(again.get("code").is_none(), "a node that runs the release gets no order: {again}");
 }
@@ -242,42 +244,42 @@ fn install_package(server: &Node, release: &str) {
 fn packages(fleet: &mut Quickstart) {
     let server = &fleet.servers["web-1"];
     shorten_trials(server, "");
-    for (version, fault) in [("0.5.0", "exit-at-once"), ("0.5.1", "unreadable-state")] {
+    for (version, fault) in [("9.5.0", "exit-at-once"), ("9.5.1", "unreadable-state")] {
         publish_agent(server, &format!("{version} {fault}"));
         let code = order(fleet, "updates install --node web-1 --latest", &[]);
-        assert_ends(fleet, &code, "done 1", &format!("{version} was rolled back to 0.4.0"));
-        assert_settles_on(server, "0.4.0");
+        assert_ends(fleet, &code, "done 1", &format!("{version} was rolled back to {BUILT}"));
+        assert_settles_on(server, BUILT);
     }
-    eventually(&fleet.site, "luciactl agents | grep web-1 | grep 0.4.0 | grep 0.5.1");
+    eventually(&fleet.site, &format!("luciactl agents | grep web-1 | grep {BUILT} | grep 9.5.1"));
 
     // apt during a trial.
     sh(server, "echo 180 >/etc/lucia-test-trial-stable");
-    let code = update(fleet, "0.5.2", "");
-    wait_for_trial(server, "0.5.2");
-    install_package(server, "0.5.3 exit-at-once");
-    assert_ends(fleet, &code, "done 1", "0.5.2 was replaced during its trial");
-    assert_settles_on(server, "0.4.0");
+    let code = update(fleet, "9.5.2", "");
+    wait_for_trial(server, "9.5.2");
+    install_package(server, "9.5.3 exit-at-once");
+    assert_ends(fleet, &code, "done 1", "9.5.2 was replaced during its trial");
+    assert_settles_on(server, BUILT);
 
     // Offline before the upgrade, and nothing but crashes counts.
     shorten_trials(server, "");
     sh(&fleet.site, "systemctl stop lucia-controller");
     sh(server, "systemctl stop lucia-node-agent; rm /run/lucia/agent/status.json; systemctl start lucia-node-agent");
-    install_package(server, "0.5.4");
-    eventually(server, "lucia-node-agent status | grep '0.5.4 replaced 0.4.0, and was confirmed'");
+    install_package(server, "9.5.4");
+    eventually(server, &format!("lucia-node-agent status | grep '9.5.4 replaced {BUILT}, and was confirmed'"));
     sh(&fleet.site, "systemctl start lucia-controller");
-    assert_settles_on(server, "0.5.4");
+    assert_settles_on(server, "9.5.4");
 
     sh(server, "systemctl disable --now lucia-node-agent");
-    for release in ["0.5.5 exit-at-once", "0.5.6 exit-at-once"] {
+    for release in ["9.5.5 exit-at-once", "9.5.6 exit-at-once"] {
         install_package(server, release);
-        sh(server, &format!("{TRIAL_IS_OVER} && ! pgrep lucia && grep -F 0.5.4 {HOME}/former/release.json"));
+        sh(server, &format!("{TRIAL_IS_OVER} && ! pgrep lucia && grep -F 9.5.4 {HOME}/former/release.json"));
     }
     sh(server, "systemctl enable lucia-node-agent");
-    install_package(server, "0.5.7");
-    assert_settles_on(server, "0.5.7");
+    install_package(server, "9.5.7");
+    assert_settles_on(server, "9.5.7");
 
     // The package's own program would fail here.
-    assert_ends(fleet, &update(fleet, "0.6.0", ""), "done 0", "confirmed");
+    assert_ends(fleet, &update(fleet, "9.6.0", ""), "done 0", "confirmed");
     sh(server, &format!("cp /bin/false {HOME}/package/lucia-node-agent; systemctl stop lucia-node-agent"));
     sh(server, "echo 'ssh-ed25519 AAAA' >/etc/ssh/lucia-authorized-keys/admin; dpkg --remove lucia-node-agent");
     assert_eq!(sh(server, "find /etc/ssh /usr/lib -path '*lucia*'"), "");

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use lucia_proto::test_support::soak::{random_below, rounds};
 use lucia_qualification::quickstart::Quickstart;
 
-use super::{assert_settles_on, shorten_trials, update};
+use super::{BUILT, assert_settles_on, shorten_trials, update};
 use crate::fleet::{eventually, sh};
 use crate::system::jobs::kills::{AGENT, CONTROLLER, JOB, kill, restart_fast};
 use crate::system::jobs::owner::{describe_end, on_both_suites, results};
@@ -15,7 +15,7 @@ const WATCHER: &str = "lucia-node-agent release watch$";
 /// Orders another version, disturbs the update, and checks that its one result is what the node shows.
 fn disturbed_update(fleet: &mut Quickstart, running: &mut String, disturb: impl FnOnce(&mut Quickstart)) -> String {
     // The controller keeps each new archive for an hour, and has no room for one per round.
-    let others: Vec<_> = ["0.5.1", "0.5.2", "0.5.3", "0.5.4"].into_iter().filter(|other| other != running).collect();
+    let others: Vec<_> = ["9.5.1", "9.5.2", "9.5.3", "9.5.4"].into_iter().filter(|other| other != running).collect();
     let version = others[usize::try_from(random_below(3)).unwrap()].to_owned();
     let code = update(fleet, &version, "--downgrade");
     disturb(fleet);
@@ -35,7 +35,7 @@ fn disturbed_update(fleet: &mut Quickstart, running: &mut String, disturb: impl 
 fn kills_and_power_cuts(fleet: &mut Quickstart) {
     shorten_trials(&fleet.servers["web-1"], "");
     restart_fast(fleet);
-    let mut running = "0.4.0".to_owned();
+    let mut running = BUILT.to_owned();
     let (mut killed, mut ends) = (Vec::new(), BTreeMap::<_, u32>::new());
     while killed.len() < rounds(6, 200) {
         let end = disturbed_update(fleet, &mut running, |fleet| {

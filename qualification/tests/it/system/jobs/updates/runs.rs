@@ -140,12 +140,12 @@ fn a_run_installs_only_what_was_signed_and_repeats_nothing() {
 fn new_agent_is_confirmed_before_the_reboot_and_finishes_it() {
     on_both_suites("update-agent-run", 1, |fleet| {
         shorten_trials(&fleet.servers["web-1"], "");
-        publish_agent(&fleet.servers["web-1"], "0.5.0");
+        publish_agent(&fleet.servers["web-1"], "9.5.0");
         let code = install(fleet, &format!("--latest --reboot always{}", write_scripts(fleet, ["", "", ""])));
-        eventually(&fleet.site, "luciactl agents | grep web-1 | grep 0.5.0");
+        eventually(&fleet.site, "luciactl agents | grep web-1 | grep 9.5.0");
         fleet.servers.get_mut("web-1").unwrap().follow_reboot().unwrap();
         assert_ends(fleet, &code, "done 0", "rebooted");
         assert_eq!(take_steps(&fleet.servers["web-1"]), "1 before 1 check 1 after");
-        eventually(&fleet.site, "luciactl agents | grep '0.5.0 confirmed'");
+        eventually(&fleet.site, "luciactl agents | grep '9.5.0 confirmed'");
     });
 }

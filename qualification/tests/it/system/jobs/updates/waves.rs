@@ -5,17 +5,17 @@ use lucia_qualification::quickstart::Quickstart;
 
 use super::publish_packages;
 use crate::fleet::{after_setup, eventually, ok, sh};
-use crate::system::jobs::agent_updates::{publish_agent, shorten_trials, with_samples};
+use crate::system::jobs::agent_updates::{BUILT, publish_agent, shorten_trials, with_samples};
 
 fn broken_agent_reaches_one_node(fleet: &Quickstart) {
     shorten_trials(&fleet.servers["web-1"], "");
-    publish_agent(&fleet.servers["web-1"], "0.5.0 exit-at-once");
-    with_samples(&fleet.laptop, "release /tmp/release 0.5.1 exit-at-once");
-    for (command, version) in [("updates install --latest", "0.5.0"), ("agents update /tmp/release", "0.5.1")] {
+    publish_agent(&fleet.servers["web-1"], "9.5.0 exit-at-once");
+    with_samples(&fleet.laptop, "release /tmp/release 9.5.1 exit-at-once");
+    for (command, version) in [("updates install --latest", "9.5.0"), ("agents update /tmp/release", "9.5.1")] {
         let line = format!("luciactl {command} --all --first 1 --then 25% --pause 1s --yes; test $? = 1");
         let shown = ok(ok(fleet.as_owner(&line)).finish());
         println!("{shown}");
-        let reason = format!("{version} was rolled back to 0.4.0");
+        let reason = format!("{version} was rolled back to {BUILT}");
         assert!(shown.rsplit_once("stopped").is_some_and(|(_, why)| why.contains("web-1") && why.contains(&reason)));
     }
     let has_tried =
