@@ -32,12 +32,14 @@ daemon() {
 }
 
 service_with_documents() {
-  local document
+  local document documents=(README.md THREATS.md docs)
+  # Every node has the agent's package, so it leaves the manual to the others.
+  [ "$package" != lucia-node-agent ] || documents=(docs/agent-updates.md docs/troubleshooting.md)
   run write-units "$top" "$prefix"
   manual 8
   put "share/bash-completion/completions/$package" <debian/completion.sh
   # Keep the source paths, because units, settings and other documents refer to them.
-  find README.md THREATS.md systemd/README.md docs -type f ! -name '*.png' | while read -r document; do
+  find systemd/README.md "${documents[@]}" -type f ! -name '*.png' | while read -r document; do
     put "share/doc/$package/$document" <"$document"
   done
 }
