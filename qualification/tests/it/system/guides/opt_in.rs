@@ -132,7 +132,8 @@ fn previous_release_upgrades_as_the_guide_says() {
 
     upgrade_with_apt(&fleet.servers["web-2"]);
     let update = block("agent-updates.md#update-the-fleet/2").with("target/packages", REPOSITORY);
-    update.with("--then 25% --pause 15m", "--no-wait").run(owner(&fleet));
+    let others = Vec::from_iter(fleet.servers.keys().map(String::as_str).filter(|name| *name != "web-2")).join(",");
+    update.with("--all --then 25% --pause 15m", &format!("{others} --no-wait")).run(owner(&fleet));
     // A trial takes up to ten minutes.
     let confirmed = format!("lucia-node-agent status | grep 'replaced {old}, and was confirmed'");
     for server in fleet.servers.values() {
