@@ -46,6 +46,7 @@ const RESTORED: &[Place] = &[
     // It forgets which copy of a node called last, and ends the open order and the join tokens.
     ("luciactl nodes show", "/json/0/holder"),
     ("luciactl nodes show db-1", "/json/0/orders/waiting"),
+    ("luciactl nodes --json", "/json/0/nodes/0/attention"),
     ("luciactl orders --json", "/json/0/drafts/1"),
     ("luciactl join-token list", "/json/0/plain"),
     ("luciactl join-token list", "/json/0/tokens/*/state"),
