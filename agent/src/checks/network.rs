@@ -102,7 +102,7 @@ impl NetworkProbe<'_> {
         format!("no answer within {}", format_duration(self.limit))
     }
 
-    /// Also returns the first end in the server's chain. A certificate that has ended already was not needed.
+    /// Also returns the first end in the server's chain. A CA that has ended already was not needed.
     async fn connect(&self, now: UnixTime) -> Result<(Box<dyn Stream>, Option<UnixTime>), String> {
         let ServerAddress { host, port } = self.server;
         let handshake = async |_, tcp| {
@@ -112,8 +112,9 @@ impl NetworkProbe<'_> {
             let tls = TlsConnector::from(Arc::clone(config)).connect(name, tcp).await;
             let tls = tls.map_err(|error| describe_tls_error(&error))?;
             let chain = tls.get_ref().1.peer_certificates().unwrap_or_default().iter();
-            let ends = chain.filter_map(|der| Some(PeerCertificate::from_der(der)?.not_after));
-            let end = ends.filter(|end| *end >= now).min().ok_or("the certificate's end cannot be read")?;
+            let mut ends = chain.map(|der| Some(PeerCertificate::from_der(der)?.not_after));
+            let own = ends.next().flatten().ok_or("the certificate's end cannot be read")?;
+            let end = ends.flatten().filter(|end| *end >= now).fold(own, Ord::min);
             Ok::<_, &str>((Box::new(tls) as Box<dyn Stream>, Some(end)))
         };
         Dialer::new(host, port).connect(self.limit, handshake).await.map_err(|error| match error {

@@ -13,7 +13,7 @@ use super::compare::{Place, WORKER_RUNS, assert_listings};
 use super::listings::{self, Command, Screen};
 use super::machines::{CONTROLLER_STATE, Machines, built_programs, compile_preload, shell, wait_until};
 use super::newer::{assert_refused_as_newer, later_line};
-use super::releases_with;
+use super::{is_before_0_5, releases_with};
 
 const LOAD_DUMP: &str = r#"cd "$1"; rm controller.db*; tar -xpzf "$2" --no-same-owner
     "$3/psql" -Xq -v ON_ERROR_STOP=1 --file dump.sql "$4"; rm dump.sql"#;
@@ -36,9 +36,6 @@ const RESTORED: &[Place] = &[
     ("luciactl status", "/json/0/certificateExpiresAt"),
     ("luciactl status", "/json/0/maintenance/status/caExpiresAt"),
     ("lucia-enrollment-worker status", ""),
-    // It makes a backup, and keeps no request that was answered.
-    ("luciactl status", "/json/0/maintenance/status/backup/succeededAt"),
-    ("lucia-enrollment-worker pending", "/json/0/requests"),
     ("lucia-enrollment-worker audit anchors", ""),
     ("lucia-enrollment-worker roster show", "/json/0/issuedAt"),
     ("lucia-enrollment-worker roster show", "/json/0/sha256"),
@@ -46,11 +43,18 @@ const RESTORED: &[Place] = &[
     // It forgets which copy of a node called last, and ends the open order and the join tokens.
     ("luciactl nodes show", "/json/0/holder"),
     ("luciactl nodes show db-1", "/json/0/orders/waiting"),
-    ("luciactl nodes --json", "/json/0/nodes/0/attention"),
     ("luciactl orders --json", "/json/0/drafts/1"),
     ("luciactl join-token list", "/json/0/plain"),
     ("luciactl join-token list", "/json/0/tokens/*/state"),
     ("lucia-enrollment-worker join-token list", "/json/0/*/state"),
+];
+/// What it also changes in the data of 0.5.0 and later.
+const RESTORED_SINCE_0_5: &[Place] = &[
+    // It makes a backup, and keeps no request that was answered.
+    ("luciactl status", "/json/0/maintenance/status/backup/succeededAt"),
+    ("lucia-enrollment-worker pending", "/json/0/requests"),
+    // The node of the open order has a refusal.
+    ("luciactl nodes --json", "/json/0/nodes/0/attention"),
 ];
 
 #[test]
@@ -142,7 +146,11 @@ fn backups_restore_on_a_new_host() {
             command.contains("orders result") && screen.output.contains(r#""stage":"waiting""#)
         };
         let (open_order, _) = listings.iter().find(is_open).unwrap();
-        host.assert_site_listings(&release, &[WORKER_RUNS, RESTORED, &[(open_order, "/json/0/nodes/0")]].concat());
+        let later = if is_before_0_5(&release) { &[] } else { RESTORED_SINCE_0_5 };
+        host.assert_site_listings(
+            &release,
+            &[WORKER_RUNS, RESTORED, later, &[(open_order, "/json/0/nodes/0")]].concat(),
+        );
     }
 }
 

@@ -141,6 +141,7 @@ async fn certificate_must_be_trusted_and_not_end_soon() {
         (server_config(&ca, "127.0.0.1", &[2021]), two_weeks, Critical),
         (server_config(&ca, "127.0.0.1", &[2095, 2090]), Duration::from_hours(1), Warning),
         (server_config(&ca, "127.0.0.1", &[2090, 2021]), two_weeks, Passed),
+        (server_config(&ca, "127.0.0.1", &[2089, 2095]), two_weeks, Warning),
         (server_config(&ca, "other.test", &[2090]), two_weeks, Critical),
         (server_config(&new_ca(), "127.0.0.1", &[2090]), two_weeks, Critical),
     ] {
