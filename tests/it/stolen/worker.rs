@@ -231,7 +231,10 @@ fn attack_with_forgeries(access: Access) {
     assert!(own_again("roster.json") && own_again("bundle.json"), "{}", story.worker.output());
     let denied = until(|| story.disk.queue().answer(&copied.node_id)).unwrap();
     assert!(!denied.success && denied.message.to_string().contains("csr"), "{}", denied.message);
-    // The turn that wrote the denial may not have reached the stranger, and may still have pending files.
+    // The stranger gets only the worker's note that a person must admit it, perhaps a turn after the denial.
+    let waiting = story.path(&format!("controller/nodes/enrollment-responses/{}.waiting", stranger.node_id));
+    assert!(until(|| waiting.exists().then_some(())).is_some(), "{}", story.worker.output());
+    // That turn may still have pending files.
     story.run_one_more_cycle(2);
     assert!(story.disk.queue().answer(&stranger.node_id).is_none_or(|answer| !answer.success));
     assert!(story.disk.queue().freshness(&stranger.node_id).is_none());
@@ -243,8 +246,7 @@ fn attack_with_forgeries(access: Access) {
     for node in [&stranger, &copied] {
         after.remove(&story.path(&format!("controller/nodes/enrollment-responses/{}.json", node.node_id)));
     }
-    // The stranger's answer is the worker's note that a person must admit it.
-    after.remove(&story.path(&format!("controller/nodes/enrollment-responses/{}.waiting", stranger.node_id)));
+    after.remove(&waiting);
     assert_unchanged(&before, &after, "the thief's own");
     let config = story.site.file("worker.toml");
     let listed = story.site.run("lucia-enrollment-worker", &["owner", "list", "--config", &config]).unwrap();
