@@ -12,12 +12,16 @@ use crate::fleet::{eventually, sh};
 /// Takes some memory, and then as much CPU as it gets.
 const BUSY: &str = "x=$(seq 2000000); while :; do :; done";
 
-/// Returns the bytes that `systemd-cgtop` shows for the unit, and `docker stats` for the container.
-fn memory_by_other_tools(server: &Node) -> [Option<f64>; 2] {
-    let unit = sh(server, "systemd-cgtop --batch --raw -n 1 /system.slice/hog.service | awk '/hog/ {print $4}'");
-    let container = sh(server, "docker stats --no-stream --format '{{.MemUsage}}' hog");
-    let mebibytes = container.split_once("MiB /").and_then(|(number, _)| number.parse::<f64>().ok());
-    [unit.trim().parse().ok(), mebibytes.map(|mebibytes| mebibytes * 1024.0 * 1024.0)]
+/// Returns the bytes and millicores that `systemd-cgtop` shows for the unit, and `docker stats` for the container.
+fn figures_of_other_tools(server: &Node) -> Option<[(f64, f64); 2]> {
+    let printed = sh(
+        server,
+        "systemd-cgtop --batch --raw -n 2 /system.slice/hog.service | awk '/hog/ {last = $4 \" \" $3} END {print last}' >/run/cgtop &
+        docker stats --no-stream --format '{{.MemUsage}} {{.CPUPerc}}' hog | sed 's|MiB /.* | |; s|%||'; wait; cat /run/cgtop",
+    );
+    let numbers: Vec<f64> = printed.split_whitespace().map(|number| number.parse().ok()).collect::<Option<_>>()?;
+    let [mebibytes, container_percent, bytes, unit_percent] = numbers.try_into().ok()?;
+    Some([(bytes, unit_percent * 10.0), (mebibytes * 1024.0 * 1024.0, container_percent * 10.0)])
 }
 
 fn figure(top: &Value, list: &str, name: &str, member: &str) -> Option<f64> {
@@ -36,17 +40,22 @@ pub(super) fn top_names_a_busy_unit_and_container(fleet: &mut Quickstart) {
             docker run -d --network none --name hog tiny /bin/busybox sh -c '{BUSY}'"
         ),
     );
-    let mut last = String::new();
+    let (mut last, mut unproven) = (String::new(), vec!["units", "containers"]);
     let agrees = || {
-        let (answer, others) = (sh(&fleet.site, "luciactl top web-1 --json || true"), memory_by_other_tools(server));
+        let (answer, others) = (sh(&fleet.site, "luciactl top web-1 --json || true"), figures_of_other_tools(server));
         assert!(!answer.contains("planted-secret"), "{answer}");
         last = format!("{others:?} {answer}");
         let top = serde_json::from_str::<Value>(&answer).ok()?;
-        for ((list, name), other) in [("units", "hog.service"), ("containers", "hog")].into_iter().zip(others) {
-            let (memory, other) = (figure(&top, list, name, "memoryBytes")?, other?);
-            (memory > 10e6 && (memory - other).abs() < other / 50.0).then_some(())?;
-            figure(&top, list, name, "cpuMillicores").filter(|cpu| *cpu > 0.0)?;
+        for ((list, name), (bytes, millicores)) in
+            [("units", "hog.service"), ("containers", "hog")].into_iter().zip(others?)
+        {
+            let (memory, cpu) = (figure(&top, list, name, "memoryBytes")?, figure(&top, list, name, "cpuMillicores")?);
+            // The CPU is sampled in different seconds, and other tests share it.
+            if memory > 10e6 && (memory - bytes).abs() < bytes / 50.0 && (cpu - millicores).abs() < millicores / 5.0 {
+                unproven.retain(|other| *other != list);
+            }
         }
+        unproven.is_empty().then_some(())?;
         // It belongs to another user, whose processes the sandbox could hide.
         figure(&top, "processes", "hog-shell", "cpuMillicores").filter(|cpu| *cpu > 0.0)
     };
