@@ -204,9 +204,7 @@ function focusRow(row) {
 }
 
 function drawMeter(row, column) {
-  const [{ style, classList }, percent] = [cell(row, column), number(text(row, column))];
-  style.setProperty('--used', `${percent}%`);
-  classList.toggle('full', percent >= 90);
+  cell(row, column).style.setProperty('--used', `${number(text(row, column))}%`);
 }
 const METERS = ['cpu', 'memory', 'storage'];
 

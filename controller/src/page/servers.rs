@@ -13,10 +13,11 @@ use lucia_people::api::failover::FailoverView;
 use lucia_people::api::host_api::{MachineView, NodeLine, OnboardingView, Sample};
 use lucia_people::api::labels::Labels;
 use lucia_people::api::maintenance::MaintenanceView;
+use lucia_people::api::thresholds::Measure;
 use lucia_people::api::updates::UpdatesLine;
-use lucia_people::diagnosis::NextStep;
 use lucia_people::diagnosis::disks::{fullest_disk_percent, percent_used};
 use lucia_people::diagnosis::node_status::NodeStatus;
+use lucia_people::diagnosis::{Finding, NextStep};
 use lucia_people::text::display::describe_phase;
 use lucia_people::text::usage_text::{UsageUnit, ignored_disks};
 use lucia_proto::base::ids::NodeId;
@@ -101,7 +102,15 @@ pub(crate) fn format_live_cells(row: &ServerRow, now: UnixTime) -> LiveNodeCells
     let percent = |share: Option<u64>| share.map_or_else(|| NOTHING.to_owned(), |share| format!("{share} %"));
     let storage = |sample: &Sample| fullest_disk_percent(line, sample, row.usage.as_ref());
     let (state, tone) = state_label_and_tone(line, now);
-    let (status, look) = (NodeStatus::from_node(line, now), row.attention_summary(now));
+    let (status, diagnosis) = (NodeStatus::from_node(line, now), row.diagnose(now));
+    let look = diagnosis.problem_summaries().join("; ");
+    let is_high = |measure| {
+        diagnosis.findings.iter().any(|finding| match finding {
+            Finding::HighUsage(_, threshold, _) => threshold.measure == measure,
+            Finding::DiskFull(..) => measure == Measure::Disk,
+            _ => false,
+        })
+    };
     let software = row.software.as_ref();
     let updates = software.map(|software| &software.updates);
     let checked = updates.filter(|updates| updates.has_reliable_counts());
@@ -113,6 +122,9 @@ pub(crate) fn format_live_cells(row: &ServerRow, now: UnixTime) -> LiveNodeCells
         ("security", checked.is_some_and(|updates| updates.security_count > 0)),
         ("reboot", updates.is_some_and(|updates| updates.restart_required)),
         ("muted", !line.mutes.is_empty()),
+        ("cpu", is_high(Measure::Cpu)),
+        ("memory", is_high(Measure::Memory)),
+        ("storage", is_high(Measure::Disk)),
     ];
     let ignored = ignored_disks(line, row.usage.as_ref()).into_iter().map(|(_, mount)| format!("disk {mount} ignored"));
     let muted = if line.muted_until.is_some() { "muted" } else { "partly muted" };

@@ -56,11 +56,6 @@ impl ServerRow {
         };
         Diagnosis::from_input(&known, self.refused.clone(), now)
     }
-
-    /// What needs attention, most urgent first, or empty.
-    pub(crate) fn attention_summary(&self, now: UnixTime) -> String {
-        self.diagnose(now).problem_summaries().join("; ")
-    }
 }
 
 impl Parts {
@@ -97,8 +92,10 @@ impl Parts {
         let (now, rows) = (self.clock.now(), self.complete_server_rows(rows));
         let removing = self.orders.nodes_being_removed();
         let line = |row: ServerRow| {
-            let (attention, removing) =
-                (Message::from_str_lossy(&row.attention_summary(now)), removing.contains(&row.line.node_id));
+            let (attention, removing) = (
+                Message::from_str_lossy(&row.diagnose(now).problem_summaries().join("; ")),
+                removing.contains(&row.line.node_id),
+            );
             NodeLine { attention, removing, ..row.line }
         };
         NodesView { server_time: now, nodes: rows.into_iter().map(line).collect(), next }

@@ -161,6 +161,27 @@ fn only_owners_set_thresholds() {
 }
 
 #[test]
+fn meters_turn_red_at_the_threshold() {
+    let (site, world) = site_with_owners();
+    let node = Machine::managed(&site, 7);
+    add_passkey(&site, 71, &world.alice);
+    let session = cookie(&sign_in_with_passkey(&site, 71));
+    let mut report = json!(node.heartbeat_report());
+    report["usage"] = json!({"disks": [{"mount": "/srv", "totalBytes": 1000, "availableBytes": 250}], "network": []});
+    let report: Heartbeat = serde_json::from_str(&report.to_string()).unwrap();
+    for (threshold, highest_normal, is_red) in [("disk=75", 74, true), ("disk=76", 75, false), ("disk=off", 100, false)]
+    {
+        let form = json!({"set": [threshold]}).to_string();
+        assert_eq!(call(&site, &world.alice, "POST", PeopleCall::SetThresholds.path(), &form).status, 200);
+        assert_eq!(node.node_call(&site, Endpoint::Heartbeat, node.sign(&site, &report)).status, 200);
+        let list = call_in_session(&site, &session, "GET", "/", "").body;
+        assert_eq!(list.contains(r#" storage""#), is_red, "{threshold}: {list}");
+        let server = call_in_session(&site, &session, "GET", &format!("/servers/{}", node.id()), "").body;
+        assert!(server.contains(&format!(r#"high="{highest_normal}""#)), "{threshold}: {server}");
+    }
+}
+
+#[test]
 fn snapshot_has_findings_by_the_thresholds_and_both_addresses() {
     let site = Site::with_settings("[thresholds]\ndisk-percent = 70\n", Timeouts::default());
     let (node, token) = (Machine::managed(&site, 7), connect(&site, 1));

@@ -49,7 +49,7 @@ pub(crate) struct LiveNodeCells {
     pub(crate) tone: Tone,
     /// Its sort key, worst first.
     pub(crate) rank: u8,
-    /// The counts that include it, with spaces between.
+    /// The counts that include it and the meters that have reached their threshold, with spaces between.
     pub(crate) flags: String,
     /// Its numbers are as old as its last heartbeat.
     pub(crate) silent: bool,

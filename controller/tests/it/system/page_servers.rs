@@ -119,6 +119,12 @@ fn list_sorting_and_filter_survive_live_updates() {
     list.wait_for_rows(&["db", "web-9", "web-10", "mail"]);
     beat(site, world, db, json!({"cpuPercent": 90, "osVersion": "Ubuntu 24.04"}));
     list.wait_for_rows(&["web-9", "db", "web-10", "mail"]);
+    // A meter is red only with its finding, and that of the CPU takes 30 minutes.
+    let red = "const style = (cell, name) => getComputedStyle(cell).getPropertyValue(name);
+        return [...document.querySelectorAll('.nodes td:is(.cpu, .memory, .storage)')]
+            .filter((cell) => style(cell, '--fill') === style(cell, '--bad'))
+            .map((cell) => `${cell.parentNode.querySelector('a').textContent} ${cell.className}`)";
+    assert_eq!(browser.run(red), json!(["web-10 memory"]));
 
     for (typed, names) in [
         ("WEB", &["web-9", "web-10"][..]),

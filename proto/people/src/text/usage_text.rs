@@ -7,6 +7,7 @@ use lucia_proto::node::usage::{MORE_DISKS, UsageDetail};
 use crate::api::history::{HistoryPoint, HistoryView};
 use crate::api::host_api::NodeLine;
 use crate::api::labels::LabelKey;
+use crate::api::thresholds::Measure;
 use crate::diagnosis::disks::{ignore_label, is_ignored, percent_used};
 
 /// The unit of a measurement.
@@ -147,14 +148,18 @@ pub struct DiskLine {
     pub description: String,
     /// The percentage in use, unless it cannot be measured.
     pub percent: Option<u64>,
+    /// The highest percentage that is below its threshold.
+    pub highest_normal: u32,
 }
 
 /// Lists each mount and how full it is, and then those that cannot be measured.
 #[must_use]
 pub fn describe_disks(node: &NodeLine, usage: &UsageDetail) -> Vec<DiskLine> {
     let line = |mount: &str, description: &str, percent| {
-        let ignored = if is_ignored(node, mount) { " (ignored)" } else { "" };
-        DiskLine { mount: escape(mount), description: format!("{description}{ignored}"), percent }
+        let (ignored, level) =
+            if is_ignored(node, mount) { (" (ignored)", None) } else { ("", node.threshold(Measure::Disk).level) };
+        let highest_normal = level.map_or(100, |level| level.saturating_sub(1));
+        DiskLine { mount: escape(mount), description: format!("{description}{ignored}"), percent, highest_normal }
     };
     let measured = usage.disks.iter().filter_map(|disk| {
         let used = percent_used(disk.total_bytes, disk.available_bytes)?;
