@@ -60,7 +60,10 @@ fn try_login(fleet: &Quickstart, key: &str, address: &str) -> Result<bool, Strin
 
 #[track_caller]
 fn logs_in(fleet: &Quickstart, key: &str, address: &str) -> bool {
-    try_login(fleet, key, address).unwrap()
+    // sshd closes its port for a moment after a reload.
+    let verdict =
+        wait_every(Duration::from_millis(250), Duration::from_secs(2), || try_login(fleet, key, address).ok());
+    verdict.unwrap_or_else(|| try_login(fleet, key, address).unwrap())
 }
 
 /// Waits until `keys list` shows exactly these keys on `web-1`, each as `name: condition`.
