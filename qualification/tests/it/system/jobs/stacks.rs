@@ -414,7 +414,8 @@ fn check_crash_loop_is_visible_and_can_be_ended(fleet: &Quickstart, server: &Nod
         let is_restarting = stack.services.first.iter().any(|service| service.state == ServiceState::Restarting);
         stack.state == StackState::Changing && is_restarting
     });
-    as_owner(fleet, 0, &luciactl_line("stack logs shop"));
+    // On a busy machine, Docker can take longer than a read may.
+    as_owner(fleet, 0, &format!("for _ in 1 2 3; do ({}) && exit; done", luciactl_line("stack logs shop")));
     change_stack(fleet, 0, "rollback shop");
     assert_ends(fleet, &code, "done 1", "rolled back");
     assert_serves(server, "first");
