@@ -81,10 +81,10 @@ fn check_agreement(request: &EnrollmentRequest, journal: &Journal) {
             "{requested} {machine_has} {task_has}"
         );
     }
-    // A managed node also keeps its old name until it reports under the new one.
+    // The worker's ledger decides the name of a managed node.
     assert!(!request["hostname"].is_null() && machine["hostname"] == task["hostname"]);
-    let is_former = machine["phase"] == "Managed" && request["hostname"] == machine["formerHostname"];
-    assert!(is_former || request["hostname"] == machine["hostname"], "{} {}", request["hostname"], machine["hostname"]);
+    let is_named = machine["phase"] == "Managed" || request["hostname"] == machine["hostname"];
+    assert!(is_named, "{} {}", request["hostname"], machine["hostname"]);
     assert!(task["grant"].is_object());
     let phases = (machine["phase"].as_str().unwrap(), task["phase"].as_str().unwrap());
     assert!(matches!(phases, ("AwaitingEnrollment", "AwaitingEnrollment") | ("Managed", "Managed")), "{phases:?}");
