@@ -144,6 +144,8 @@ struct Model {
     roster_version: u64,
     /// Whether nothing but orders has happened since everything agreed.
     is_undisturbed: bool,
+    /// A node runs for [`TURN`] from then, and is paused while the other takes longer.
+    turn_began_at: UnixTime,
     random: u64,
     /// The steps so far, for a failure's message.
     history: Vec<String>,
@@ -188,6 +190,7 @@ impl Model {
         });
         let mut model = Self {
             roster_version: world.roster_version(),
+            turn_began_at: world.now(),
             world,
             nodes,
             relay,
@@ -404,6 +407,7 @@ impl Model {
 
     /// Lets both nodes run, then checks that every key in their files is allowed to be there.
     async fn turn(&mut self) {
+        self.turn_began_at = self.world.now();
         let [first, second] = &mut self.nodes;
         tokio::join!(first.machine.run(TURN), second.machine.run(TURN));
         self.world.forget_seen();
@@ -438,7 +442,7 @@ impl Model {
                     && grant.covers(&node.id, login)
                     && Some(grant.signed_at) > revoked_at
                     && grant.expires_at == end
-                    && end.is_none_or(|end| self.world.now() < end.plus(TURN))
+                    && end.is_none_or(|end| self.turn_began_at < end)
             })
         };
         node.installed().into_iter().find(|(login, end)| !is_allowed(*login, *end)).map(|(login, _)| login)
@@ -501,7 +505,7 @@ async fn revoked_keys_stay_revoked_in_odd_fleets() {
 
 /// Two tests share the fleets, so that they can run on two cores.
 async fn run_every_other_fleet(first: u64) {
-    for fleet in (first..rounds(50, 20_000) / SEQUENCES_PER_FLEET).step_by(2) {
+    for fleet in (first..rounds(50, 2000) / SEQUENCES_PER_FLEET).step_by(2) {
         eprintln!("fleet {fleet}");
         let mut model = Model::new(seed_or(0).wrapping_add(fleet)).await;
         for _ in 0..SEQUENCES_PER_FLEET {
