@@ -40,6 +40,12 @@ pub(super) fn top_names_a_busy_unit_and_container(fleet: &mut Quickstart) {
             docker run -d --network none --name hog tiny /bin/busybox sh -c '{BUSY}'"
         ),
     );
+    // `systemd-cgtop` reads this hierarchy of cgroup v1, which systemd fills only if it is mounted together with `cpu`.
+    sh(
+        server,
+        "cd /sys/fs/cgroup/cpuacct || exit 0; mkdir -p system.slice/hog.service
+        systemctl show -P MainPID hog >system.slice/hog.service/cgroup.procs",
+    );
     let (mut last, mut unproven) = (String::new(), vec!["units", "containers"]);
     let agrees = || {
         let (answer, others) = (sh(&fleet.site, "luciactl top web-1 --json || true"), figures_of_other_tools(server));
