@@ -139,7 +139,6 @@ impl Fleet {
             let code = found.verification_code.to_string();
             site.ctl(&[
                 "machines",
-                "machines",
                 "approve",
                 &code,
                 "--fingerprint",
