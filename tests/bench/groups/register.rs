@@ -11,12 +11,13 @@ use crate::fleet::{Driver, Fleet, Layout};
 use crate::size::Size;
 
 const NODES: u32 = 9000;
-const CHANGES: usize = 9;
+/// Each is of another node.
+const CHANGES: u32 = 9;
 
 pub(crate) fn measure(bin: &Path, size: Size, figures: &mut Figures) -> Result<(), Failure> {
-    let nodes = size.count(NODES);
+    let nodes = size.count(NODES).max(CHANGES + 1);
     let driver = Driver::generated(bin, nodes, Layout::WithHistory(0))?;
-    let times = driver.drive(|_, fleet| (1..=CHANGES).map(|index| time_change(fleet, index)).collect())?;
+    let times = driver.drive(|_, fleet| (1..=CHANGES as usize).map(|index| time_change(fleet, index)).collect())?;
     let [median, _] = percentiles(times);
     figures.add(
         &format!("a change of one of {nodes} nodes, until it shows, median"),
