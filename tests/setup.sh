@@ -179,7 +179,8 @@ docker_engine() { tool_root "target/docker-$1" "$1" "$2,busybox-static" --varian
 # Stacks are tested with Debian's Compose and with this one.
 newest_compose() {
   local prefix=target/tools/conda/docker-compose
-  [ "$("$prefix/bin/docker-compose" version --short 2>/dev/null)" = "$1" ] && return 0
+  # This build calls its own version "dev".
+  compgen -G "$prefix/conda-meta/docker-compose-$1-*.json" >/dev/null && return 0
   rm -rf "$prefix"
   micromamba create -y -q -p "$PWD/$prefix" -c conda-forge "docker-compose==$1" >>target/setup.log 2>&1 ||
     fail "cannot install Compose $1 from conda-forge, which needs micromamba; see target/setup.log"
