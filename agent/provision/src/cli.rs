@@ -147,9 +147,6 @@ fn run(Cli { root, verb }: Cli) -> Result<(), Exit> {
 /// Only the agent has the node's key and the connection.
 #[expect(clippy::disallowed_methods, reason = "this is a command, not a daemon")]
 fn run_agent(root: &Path, force: bool) -> Result<(), Exit> {
-    // The agent tells a user without root, or a machine that is no node, what to do.
-    let is_node = matches!(Node::read(root), Ok(Some(_)));
-    let _lock = if is_node { Some(store::lock_renewal(&read_directory(root)?)?) } else { None };
     let status = Command::new(root.join(AGENT)).arg("provision").args(force.then_some("--force")).status();
     let status = status.or_failed(format!("cannot run /{AGENT}"))?;
     match status.code().and_then(|code| u8::try_from(code).ok()) {

@@ -77,22 +77,6 @@ pub(crate) fn read_status(directory: &Path) -> Result<Option<CredentialStatus>, 
     }
 }
 
-fn open_and_lock(directory: &Path, lock: &str) -> Result<(PrivateDir, FileLock), Failure> {
-    let dir = if directory.exists() {
-        PrivateDir::open(directory, DIR_RULES)
-    } else {
-        PrivateDir::create(directory, DIR_RULES)
-    };
-    let dir = dir.or_failed("cannot use the directory in /etc/lucia/provision.toml, whose parent must exist")?;
-    Ok((dir, FileLock::acquire(&directory.join(lock), LOCK_WAIT).or_failed("another renewal is still running")?))
-}
-
-/// Waits for any other renewal to end. The worker has one challenge for each node, so two at once would both fail.
-/// It is not the lock of [`Store`], which the renewal's own exchange takes in another process.
-pub(crate) fn lock_renewal(directory: &Path) -> Result<FileLock, Failure> {
-    open_and_lock(directory, ".renewal.lock").map(|(_, lock)| lock)
-}
-
 /// The directory, locked against other runs.
 pub(crate) struct Store {
     dir: PrivateDir,
@@ -102,7 +86,16 @@ pub(crate) struct Store {
 
 impl Store {
     pub(crate) fn lock(directory: &Path) -> Result<Self, Failure> {
-        let (dir, lock) = open_and_lock(directory, ".lock")?;
+        let open = || {
+            if directory.exists() {
+                PrivateDir::open(directory, DIR_RULES)
+            } else {
+                PrivateDir::create(directory, DIR_RULES)
+            }
+        };
+        let dir = open().or_failed("cannot use the directory in /etc/lucia/provision.toml, whose parent must exist")?;
+        let lock =
+            FileLock::acquire(&directory.join(".lock"), LOCK_WAIT).or_failed("another renewal is still running")?;
         Ok(Self { keys: dir.create_subdir(&FileName::new("keys")?, DirRules::private())?, dir, _lock: lock })
     }
 

@@ -17,7 +17,7 @@ fn write_set(renew: u32, expire: u32) -> String {
 /// Runs the program on a node that the script has prepared, and returns its exit code and output.
 fn run(prepare: &str, arguments: &str) -> (Option<i32>, String) {
     let script = format!(
-        r#"dir=$(mktemp -d); trap 'rm -r "$dir"' EXIT; cd "$dir"; umask 022
+        r#"dir=$(mktemp -d); trap 'rm -r "$dir"' EXIT; cd "$dir"
         mkdir -p etc/lucia var/lib/lucia/agent var/lib/lucia/credentials/current
         echo '{{"nodeId": "{NODE}", "hostname": "edge-1"}}' >var/lib/lucia/agent/installed.json
         {prepare}
@@ -68,13 +68,6 @@ fn renew_exits_as_the_agent_does() {
         );
         assert_eq!(run(&prepare, "renew 2>&1").0, Some(agent_exit));
     }
-}
-
-#[test]
-fn two_renewals_take_turns() {
-    let prepare = r#"printf '#!/bin/sh\necho begin; sleep 0.5; echo end' | install -D /dev/stdin usr/lib/lucia/agent/lucia-node-agent
-        "$0" --root "$dir" renew &"#;
-    assert_eq!(run(prepare, "renew --force; wait $!"), (Some(0), "begin\nend\nbegin\nend\n".to_owned()));
 }
 
 #[test]

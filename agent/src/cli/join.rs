@@ -116,6 +116,8 @@ pub(super) fn run(root: &Root, arguments: &JoinArguments) -> Result<(), Exit> {
     require_key_survives_restart(root)?;
     block_on(fleet.fetch_and_pin_root(root))??;
 
+    // The timer renews only on a node.
+    let turn = (former.is_some() && provisioning_token.is_some()).then(|| provision::take_turn(root)).transpose()?;
     // The daemon locks the state directory. Stopping it also shows early whether systemd responds.
     let is_node = former.is_some() && StateDir::subcommand_holding_lock(root)?.is_some();
     let deferred = is_node.then(defer_interrupts).transpose()?;
@@ -134,6 +136,7 @@ pub(super) fn run(root: &Root, arguments: &JoinArguments) -> Result<(), Exit> {
         tpm.storage(),
         timeout.map_or(Duration::MAX, |secs| Duration::from_secs(secs.into())),
     );
+    drop(turn);
     // Start it even after a failure, so that an existing node keeps running. Without installed.json the unit does
     // nothing.
     let started = control_service(ServiceAction::StartAgent);

@@ -111,7 +111,19 @@ fn shut_down_and_allow(_: &Lab, fleet: &mut Quickstart) {
     owner(fleet).run("luciactl why edge-1 | tr -s ' \\n' ' ' | grep 'it was sold'");
     sh(machine, &format!("rm -r {CURRENT}; lucia-node-agent why | grep 'lucia-node-provision renew'"));
     block("provisioning.md#delay-or-refuse-a-machine").run(root(&fleet.site));
-    sh(machine, "lucia-node-provision renew && ! lucia-node-agent why | grep Choria");
+    // Two renewals take turns, so the second finds nothing due.
+    set_helper(fleet, "sleep 2; echo {}");
+    sh(machine, "set -e; lucia-node-provision renew >/run/first & lucia-node-provision renew >/run/second; wait $!");
+    assert_eq!(sh(machine, "cat /run/first /run/second | grep -c 'are renewed'"), "1\n");
+    sh(machine, "! lucia-node-agent why | grep Choria");
+    // `join` waits too, and leaves the agent running meanwhile.
+    sh(
+        machine,
+        "set -e; pid() { systemctl show -P MainPID lucia-node-agent; }; before=$(pid)
+        exec 9>/run/lucia/agent/provisioning.lock; flock 9
+        lucia-node-agent join --provisioning-token /etc/choria/provisioning.jwt 9>&- &
+        sleep 2; test $(pid) = $before; flock -u 9; wait $!",
+    );
 }
 
 fn issue_certificates(_: &Lab, fleet: &mut Quickstart) {
