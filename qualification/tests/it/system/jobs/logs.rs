@@ -56,7 +56,7 @@ fn check_journal_logs(fleet: &Quickstart, server: &Node) {
     assert!(numbers(&luciactl_output(fleet, "logs web-1 app -n 5000")).len() > 4990);
     print("app", &format!("python3 -c \"{huge}\"; echo '#6001;'"));
     assert_eq!(assert_follows(&mut terminal, 6001..=6001).matches("bytes left out]").count(), 1);
-    drop(terminal);
+    ok(terminal.interrupt());
 
     print("odd", r#"printf '{"a":1}\n<b>x</b>\n\033[31mred\377\n'; exit 3"#);
     assert_shows(fleet, "logs web-1 odd", &["{\"a\":1}", "<b>x</b>", r"\u{1b}[31mred\xff"]);
@@ -110,6 +110,7 @@ fn check_container_logs(fleet: &Quickstart, server: &Node) {
     run("--name web", r##"echo "#1;"; head -c 20000000 /dev/zero | tr "\0" x; echo; echo "#2;""##);
     let text = assert_follows(&mut terminal, 1..=2);
     assert!(text.contains("recreated") && text.matches("[19934464 bytes left out]").count() == 1);
+    ok(terminal.interrupt());
 
     for (name, options) in [("framed", ""), ("tty", "-t")] {
         run(

@@ -40,6 +40,8 @@ pub(super) fn top_names_a_busy_unit_and_container(fleet: &mut Quickstart) {
             docker run -d --network none --name hog tiny /bin/busybox sh -c '{BUSY}'"
         ),
     );
+    let busy_unit = r#".units.first[] | select(.name == "hog.service") | .cpuMillicores > 0"#;
+    eventually(&fleet.site, &format!("luciactl top web-1 --json | jq -e '{busy_unit}'"));
     // `systemd-cgtop` reads this hierarchy of cgroup v1, which systemd fills only if it is mounted together with `cpu`.
     sh(
         server,
@@ -67,7 +69,7 @@ pub(super) fn top_names_a_busy_unit_and_container(fleet: &mut Quickstart) {
     };
     // That is 40 tries, and each takes seconds.
     let agreed = wait_every(Duration::from_millis(250), Duration::from_secs(10), agrees);
-    assert!(agreed.is_some(), "{last}");
+    assert!(agreed.is_some(), "{unproven:?} {last}");
     eventually(&fleet.site, "luciactl nodes history web-1 --hours 1 | grep 'hog: memory'");
     sh(server, "systemctl stop hog; docker rm -f hog; rm /etc/lucia-test-sample");
 }
