@@ -33,7 +33,7 @@ pub(super) fn restart_boots_the_new_kernel(rig: &Rig<'_>) -> io::Result<()> {
     wait_for_flag(true)?;
     rig.log("a new kernel is installed, and a reboot is needed");
 
-    let end = rig.json_field(&format!("restart {NODE} --yes"), "/nodes/0/summary/end")?;
+    let end = rig.json_field(&format!("reboot {NODE} --yes"), "/nodes/0/summary/end")?;
     ensure(end == "done", format_args!("the job ended as {end}"))?;
     guest.log_in()?;
     let new_kernel = guest.run("uname -r")?;
