@@ -65,7 +65,12 @@ impl CheckOrders<'_> {
     }
 
     fn to_active(&self, name: &CheckName) -> Option<ActiveCheck> {
-        let first = self.orders.first()?;
+        let (first, mut refusals) = (self.orders.first()?, BTreeMap::new());
+        // If two orders go to a node, it keeps the last and may refuse the other.
+        for order in &self.orders {
+            refusals.retain(|node, _| !order.targets_node(node));
+            refusals.extend(explain_refusals(order));
+        }
         Some(ActiveCheck {
             name: name.clone(),
             code: first.id.verification_code(),
@@ -75,7 +80,7 @@ impl CheckOrders<'_> {
             labels: self.plan.labels.clone(),
             version: self.version.clone(),
             nodes: self.orders.iter().flat_map(|order| order.head.nodes.iter().cloned()).collect(),
-            refusals: self.orders.iter().flat_map(|order| explain_refusals(order)).collect(),
+            refusals,
             is_full: self.orders.iter().all(|order| order.head.nodes.len() >= ORDER_NODES_MAX),
         })
     }

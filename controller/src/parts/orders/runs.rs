@@ -113,16 +113,15 @@ impl Orders {
     ) -> Vec<TrackedOrder> {
         let end = known.schedule.plan.times.window_end(due);
         // Afterwards, a node that has only just got the schedule has missed nothing.
-        let nodes_of = |order: &TrackedOrder| {
-            let covered = order.covered_nodes(register).filter(|node| now <= end || order.was_accepted_by(node, end));
-            Vec::from_iter(covered.cloned())
-        };
+        let reached = known.covered_nodes(register).into_iter().filter_map(|(node, order)| Some((node, order?)));
+        let nodes = Vec::from_iter(reached.filter(|(node, order)| now <= end || order.was_accepted_by(node, end)));
         if let Some(waves) = known.schedule.plan.waves {
-            let nodes = known.orders.iter().flat_map(|order| nodes_of(order).into_iter().map(|node| (node, *order)));
-            return self.plan_waves(nodes.collect(), waves, due, register, now).unwrap_or_default();
+            return self.plan_waves(nodes, waves, due, register, now).unwrap_or_default();
         }
+        let nodes_of =
+            |id| Vec::from_iter(nodes.iter().filter(|(_, order)| order.id == id).map(|(node, _)| node.clone()));
         let mut runs =
-            Vec::from_iter(known.orders.iter().filter_map(|order| derive_run(order, due, None, nodes_of(order))));
+            Vec::from_iter(known.orders.iter().filter_map(|order| derive_run(order, due, None, nodes_of(order.id))));
         if runs.len() > 1 {
             link_as_rollout(
                 &mut runs,

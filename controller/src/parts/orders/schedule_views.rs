@@ -20,7 +20,7 @@ use lucia_proto::register::Register;
 use super::Orders;
 use super::book::OrderBook;
 use super::progress::{TrackedOrder, is_final_outcome};
-use super::schedules::{ScheduleOrders, current_schedules};
+use super::schedules::{ScheduleOrders, counts_under, current_schedules};
 use crate::lock::lock;
 
 /// The failed runs are computed again after this many seconds, even if no order has changed.
@@ -66,10 +66,11 @@ impl Orders {
         now: UnixTime,
     ) -> Vec<FailedRun> {
         let (mut judged, mut failed) = (BTreeSet::new(), Vec::new());
-        for run in known.runs.values().rev().flatten() {
+        let runs = Vec::from_iter(known.runs.values().rev().map(|orders| (orders, counts_under(orders))));
+        for (run, counts) in runs.iter().flat_map(|(orders, counts)| orders.iter().map(move |run| (run, counts))) {
             let is_later = |order: &&TrackedOrder| order.has_same_job(run) && order.row.signed_at > run.row.signed_at;
             let by_hand = Vec::from_iter(book.all().filter(|order| order.head.schedule().is_none()).filter(is_later));
-            for node in &run.head.nodes {
+            for node in run.head.nodes.iter().filter(|node| counts(run, node)) {
                 let stage = (!judged.contains(node)).then(|| run.node_stage(node, now, self));
                 let Some(stage) = stage.filter(|stage| stage.is_finished()) else { continue };
                 judged.insert(node);
@@ -176,11 +177,11 @@ impl Orders {
     }
 
     fn run_line(&self, due: UnixTime, orders: &[&TrackedOrder], now: UnixTime) -> Option<RunLine> {
-        let mut counts = BTreeMap::<_, u32>::new();
-        orders
-            .iter()
-            .flat_map(|run| run.node_stages(now, self))
-            .for_each(|(_, stage)| *counts.entry(stage).or_default() += 1);
+        let (mut counts, is_counted) = (BTreeMap::<_, u32>::new(), counts_under(orders));
+        for run in orders {
+            let stages = run.node_stages(now, self).into_iter().filter(|(node, _)| is_counted(run, node));
+            stages.for_each(|(_, stage)| *counts.entry(stage).or_default() += 1);
+        }
         let first = orders.first()?;
         let code =
             first.row.wave.as_ref().and_then(|wave| wave.orders.first()).unwrap_or(&first.id).verification_code();

@@ -57,6 +57,13 @@ fn covers(schedule: Schedule<'_>, id: &NodeId, register: &Register) -> bool {
     register.node(id).is_some_and(|node| node.is_covered_by(schedule))
 }
 
+/// Returns a test of whether a node counts under one of these orders of a run. A node that gets another order of the schedule
+/// during the window runs under that one, and is then in both.
+pub(super) fn counts_under<'a>(run: &[&'a TrackedOrder]) -> impl Fn(&TrackedOrder, &NodeId) -> bool + use<'a> {
+    let started = BTreeSet::from_iter(run.iter().flat_map(|order| order.row.jobs.keys()));
+    move |order, node| order.row.jobs.contains_key(node) || !started.contains(node)
+}
+
 /// Returns the schedules that are not canceled, by name. The later date wins, as on the worker and on nodes.
 pub(super) fn current_schedules<'a>(
     book: impl Iterator<Item = &'a TrackedOrder>,
@@ -117,6 +124,8 @@ impl<'a> ScheduleOrders<'a> {
     }
 
     /// Returns the nodes that it covers now, each with the order that goes to it. A node has none if all are full.
+    ///
+    /// Two go to a node that was added to one before the one that names it was signed. The node keeps the last of `orders`.
     pub(super) fn covered_nodes(&self, register: &Register) -> BTreeMap<NodeId, Option<&'a TrackedOrder>> {
         let labeled = register.members().filter(|_| self.schedule.plan.labels.is_some()).map(|node| node.id());
         let mut nodes =

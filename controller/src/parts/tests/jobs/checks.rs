@@ -136,3 +136,29 @@ fn check_follows_its_label_and_a_refusal_is_a_finding() {
     story.world.set_labels(other.id(), "role=db");
     assert_eq!(uncovered(), 1);
 }
+
+#[test]
+fn refusing_the_other_order_of_a_check_is_no_finding() {
+    let story = JobFixture::new();
+    let other = story.second_node();
+    let nodes = [&story.node, &other];
+    nodes.iter().for_each(|node| story.world.set_labels(node.id(), "role=mq"));
+    let Body::Check(mut body) = story.fleet.body(OrderKind::Check) else { panic!() };
+    body.plan.as_mut().unwrap().labels = "role=mq".parse().ok();
+    let head = OrderHead::parse(&story.draft(OrderKind::Check, &nodes).head_json).unwrap();
+    let [lower, higher] = story.sibling_drafts(&Draft::new(head, &Body::Check(body)).unwrap(), nodes);
+    let sign = |(draft, place): &(Draft, usize)| {
+        let id = issue_order(&story.world, &story.fleet, draft);
+        worker_reports(&story.world, nodes[*place], id, None);
+        story.world.parts.tick();
+        id
+    };
+    let id = sign(&higher);
+    nodes.iter().for_each(|node| assert_eq!(story.accept_next_order(node), Some(id)));
+    let (order_id, node) = (sign(&lower), nodes[lower.1]);
+    assert!(story.beat_as(node, 1, &up_to_date_report(&story.fleet)).orders.unwrap().order.is_some());
+    let outcomes = vec![NodeOutcome { order_id, refused: Some(OrderCode::Overridden) }];
+    story.beat_as(node, 1, &OrdersReport { outcomes, ..up_to_date_report(&story.fleet) });
+    story.world.parts.tick();
+    assert_eq!(Vec::from_iter(story.check_line().nodes.first.iter().map(|node| node.stage)), [CheckStage::Starting; 2]);
+}

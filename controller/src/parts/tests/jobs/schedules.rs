@@ -37,6 +37,17 @@ impl JobFixture {
         draft
     }
 
+    /// Returns two orders that differ only in their nodes, as for a fleet that one cannot name. A node that gets both keeps the second.
+    pub(super) fn sibling_drafts(&self, draft: &Draft, nodes: [&Machine; 2]) -> [(Draft, usize); 2] {
+        let read = draft.parse().unwrap();
+        let mut drafts = [0, 1].map(|place| {
+            let head = OrderHead { nodes: vec![nodes[place].id().clone()], ..read.head().clone() };
+            (Draft::new(head, read.body()).unwrap(), place)
+        });
+        drafts.sort_by_key(|(draft, _)| OrderId::from_head_json(&draft.head_json));
+        drafts
+    }
+
     pub(super) fn accept_next_order(&self, node: &Machine) -> Option<OrderId> {
         let order_id = self.beat_as(node, 1, &up_to_date_report(&self.fleet)).orders?.order?.id();
         let outcomes = vec![NodeOutcome { order_id, refused: None }];
@@ -207,6 +218,47 @@ fn label_schedule_reaches_a_node_that_gets_the_label_later() {
     // The other node has not heard of its new label yet.
     story.end_on(&story.node, run, 0);
     assert_eq!(story.last_run(), "2 done");
+}
+
+#[test]
+fn node_that_two_orders_reach_counts_once() {
+    let waves =
+        ScheduleWaves { first: WaveSize::Nodes(1), then: WaveSize::Percent(100), pause_seconds: 0, stop_after: 1 };
+    for (signed, is_late, waves) in
+        [([0, 1], false, None), ([1, 0], false, None), ([0, 1], true, None), ([0, 1], false, Some(waves))]
+    {
+        let story = JobFixture::new();
+        let other = story.second_node();
+        let nodes = [&story.node, &other];
+        nodes.iter().for_each(|node| story.world.set_labels(node.id(), "env=prod"));
+        let draft = story.schedule_draft(&nodes, |order| {
+            let plan = order.plan.as_mut().unwrap();
+            (plan.labels, plan.waves) = ("env=prod".parse().ok(), waves);
+        });
+        let drafts = story.sibling_drafts(&draft, nodes);
+        // The tick after the first signature adds the node that only the other order names.
+        let sign = |(draft, place): &(Draft, usize)| {
+            let id = issue_order(&story.world, &story.fleet, draft);
+            worker_reports(&story.world, nodes[*place], id, None);
+            story.world.parts.tick();
+            nodes.map(|node| story.accept_next_order(node) == Some(id))
+        };
+        assert_eq!(sign(&drafts[signed[0]]), [true; 2]);
+        let due = is_late.then(|| story.go_to_next_run());
+        story.world.parts.tick();
+        let has_second = sign(&drafts[signed[1]]);
+        let due = due.unwrap_or_else(|| story.go_to_next_run());
+        assert_eq!(story.last_run(), "2 waiting");
+        if waves.is_some() {
+            continue;
+        }
+        for (node, has_second) in nodes.into_iter().zip(has_second) {
+            let (held, _) = &drafts[usize::from(has_second || signed[0] == 1)];
+            story.end_on(node, own_run(held, due, node), 0);
+        }
+        story.world.advance(WINDOW);
+        assert_eq!((story.last_run().as_str(), story.alerts()), ("2 done", Vec::new()));
+    }
 }
 
 #[test]
