@@ -49,7 +49,7 @@ pub(crate) fn measure(bin: &Path, size: Size, figures: &mut Figures) -> Result<(
     let (ours, theirs) = (time_small("luciactl cp small --all /srv/small --yes")?, time_small(ANSIBLE)?);
     let name = format!("one small file to {servers} nodes, as a share of the time of Ansible's `copy`");
     figures.add(&name, ours.div_duration_f64(theirs), "", Goal::AtMost(0.25));
-    figures.note(&format!("means: luciactl {ours:.0?}, Ansible {theirs:.0?}"));
+    figures.note(&format!("means: luciactl {ours:.2?}, Ansible {theirs:.2?}"));
 
     let (megabytes, server) = (size.count(MEGABYTES), &fleet.servers["web-1"]);
     let prepare =
@@ -77,7 +77,7 @@ pub(crate) fn measure(bin: &Path, size: Size, figures: &mut Figures) -> Result<(
     let (ours, theirs) = (mean_time(fleet, &large, OURS, 3)?, mean_time(fleet, &large, SCP, 3)?);
     let name = format!("{megabytes} MB to one node and back, as a share of the time of scp");
     figures.add(&name, ours.div_duration_f64(theirs), "", Goal::AtMost(1.5));
-    figures.note(&format!("means: luciactl {ours:.0?}, scp {theirs:.0?}"));
+    figures.note(&format!("means: luciactl {ours:.2?}, scp {theirs:.2?}"));
     Ok(())
 }
 

@@ -44,7 +44,7 @@ pub(crate) fn measure(bin: &Path, size: Size, figures: &mut Figures) -> Result<(
         let theirs = time_uptime(fleet, command, nodes, size.count(runs))?;
         let name = format!("`uptime` on {nodes} of {servers} nodes{condition}, as a share of the time of {tool}");
         figures.add(&name, ours.div_duration_f64(theirs), "", Goal::AtMost(goal));
-        figures.note(&format!("means: luciactl {ours:.0?}, {tool} {theirs:.0?}"));
+        figures.note(&format!("means: luciactl {ours:.2?}, {tool} {theirs:.2?}"));
         Ok::<(), Failure>(())
     };
     compare((1, "web-1", ""), "ssh", SSH, 50, 0.33)?;
