@@ -253,8 +253,8 @@ fn node_that_two_orders_reach_counts_once() {
             continue;
         }
         for (node, has_second) in nodes.into_iter().zip(has_second) {
-            let (held, _) = &drafts[usize::from(has_second || signed[0] == 1)];
-            story.end_on(node, own_run(held, due, node), 0);
+            let (current, _) = &drafts[usize::from(has_second || signed[0] == 1)];
+            story.end_on(node, own_run(current, due, node), 0);
         }
         story.world.advance(WINDOW);
         assert_eq!((story.last_run().as_str(), story.alerts()), ("2 done", Vec::new()));
