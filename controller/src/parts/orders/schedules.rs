@@ -125,7 +125,8 @@ impl<'a> ScheduleOrders<'a> {
 
     /// Returns the nodes that it covers now, each with the order that goes to it. A node has none if all are full.
     ///
-    /// Two go to a node that was added to one before the one that names it was signed. The node keeps the last of `orders`.
+    /// The orders are signed one by one, so a node can be added to one order and then be named by another.
+    /// It keeps whichever is later in `orders`.
     pub(super) fn covered_nodes(&self, register: &Register) -> BTreeMap<NodeId, Option<&'a TrackedOrder>> {
         let labeled = register.members().filter(|_| self.schedule.plan.labels.is_some()).map(|node| node.id());
         let mut nodes =
