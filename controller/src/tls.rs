@@ -311,7 +311,10 @@ pub fn server_config(
     endpoint: Arc<EndpointCertificate>,
     page: Option<Arc<PageCertificate>>,
 ) -> Result<Arc<rustls::ServerConfig>, Failure> {
-    let mut config = rustls::ServerConfig::builder_with_provider(lucia_daemon::tls::crypto_provider())
+    // rustls picks P-384 from any client that knows it, whatever the order. It is too slow for a fleet that connects at once.
+    let mut provider = Arc::unwrap_or_clone(lucia_daemon::tls::crypto_provider());
+    provider.kx_groups.retain(|group| group.name() != rustls::NamedGroup::secp384r1);
+    let mut config = rustls::ServerConfig::builder_with_provider(Arc::new(provider))
         .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])
         .or_failed(NO_TLS)?
         .with_no_client_auth()

@@ -173,6 +173,13 @@ fn requires_modern_tls_our_name_and_http1() {
     assert_eq!(site.send(&request("GET", &format!("/api/nodes/{ID}/challenge"), &[], "")).status, 200);
 }
 
+/// With a slower group, a large fleet needs minutes to return after a restart.
+#[test]
+fn our_programs_agree_on_x25519_at_once() {
+    let (group, kind) = Site::new().tls().key_exchange();
+    assert_eq!((group, kind), (rustls::NamedGroup::X25519, rustls::HandshakeKind::Full));
+}
+
 /// Returns a TLS listener's reply to plain text, which must not look like HTTP.
 fn read_raw_reply(mut stream: TcpStream) -> std::io::Cursor<Vec<u8>> {
     let mut received = Vec::new();

@@ -361,6 +361,10 @@ impl Write for Tls {
 }
 
 impl Tls {
+    pub(crate) fn key_exchange(&self) -> (rustls::NamedGroup, rustls::HandshakeKind) {
+        (self.0.conn.negotiated_key_exchange_group().unwrap().name(), self.0.conn.handshake_kind().unwrap())
+    }
+
     pub(crate) fn protocol(&self) -> Option<Vec<u8>> {
         self.0.conn.alpn_protocol().map(<[u8]>::to_vec)
     }

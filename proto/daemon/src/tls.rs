@@ -9,6 +9,8 @@ use std::sync::Arc;
 
 use lucia_proto::pki::chain::Root;
 use rustls::client::{Resumption, WebPkiServerVerifier};
+use rustls::crypto::CryptoProvider;
+use rustls::crypto::ring::kx_group;
 use rustls::pki_types::CertificateDer;
 use rustls::version::{TLS12, TLS13};
 use rustls::{AlertDescription, CertificateError, ClientConfig, RootCertStore};
@@ -75,8 +77,10 @@ pub fn peer_client_config(trust: PeerTrust) -> Result<ClientConfig, rustls::Erro
 /// Returns the cryptography of every TLS connection.
 #[must_use]
 #[expect(deprecated, reason = "ring has no post-quantum key exchange, but the alternative is a second crypto library")]
-pub fn crypto_provider() -> Arc<rustls::crypto::CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
+pub fn crypto_provider() -> Arc<CryptoProvider> {
+    // A client sends a key only for its first group. rustls would begin with P-384, which the controller does not take.
+    let kx_groups = vec![kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1];
+    Arc::new(CryptoProvider { kx_groups, ..rustls::crypto::ring::default_provider() })
 }
 
 /// Returns a configuration that trusts only these CAs, without resumption.
