@@ -10,13 +10,11 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::figures::{Figures, Goal};
 use crate::fleet::{Driver, Fleet, Layout};
-use crate::running_nodes::{Beat, RunningNodes, send_heartbeat};
+use crate::running_nodes::{Beat, RunningNodes};
 use crate::size::Size;
 
 /// Nodes in steady state.
 const LIVING: u32 = 9000;
-/// How long a node's samples are kept.
-const HOUR: Duration = Duration::from_secs(3600);
 /// Long enough for every node to send a heartbeat.
 const WARM: Duration = Duration::from_secs(35);
 /// How long they are watched.
@@ -36,20 +34,6 @@ pub(crate) fn measure(bin: &Path, size: Size, figures: &mut Figures) -> Result<(
     figures.add(&format!("after a restart, until all {nodes} nodes are online"), last, "s", Goal::AtMost(60.0));
     figures.add("busiest second after it, as a multiple of the mean", busiest, "", Goal::AtMost(3.0));
     figures.note(&format!("{unheard} calls failed while the controller was away"));
-    Ok(())
-}
-
-/// Sends an hour of samples from every node, as fast as the rate limit allows.
-pub(crate) async fn fill_samples(fleet: &mut Fleet, size: Size) -> Result<(), Failure> {
-    for _ in 0..size.count(u32::try_from(HOUR.as_secs() / HEARTBEAT_INTERVAL.as_secs())?) {
-        fleet.rounds.tick().await;
-        for node in &mut fleet.nodes {
-            let status = send_heartbeat(node).await?;
-            if !status.is_success() {
-                return Err(format!("a heartbeat was answered with {status}").into());
-            }
-        }
-    }
     Ok(())
 }
 

@@ -2,7 +2,9 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
+use futures_util::future::try_join_all;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::HEARTBEAT_INTERVAL;
 use lucia_tests::cgroup::MemoryCgroup;
@@ -11,7 +13,6 @@ use lucia_tests::sim::Failure;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tokio::time::sleep;
 
-use super::scale;
 use crate::cost;
 use crate::figures::{Figures, Goal, percentiles};
 use crate::fleet::{Driver, Fleet, Layout};
@@ -24,6 +25,8 @@ const NODES: u32 = 5000;
 const ORDERS: u32 = 200;
 /// Nodes that one order wakes at once.
 const WOKEN: usize = 500;
+/// How long a node's samples stay in memory.
+const HOUR: Duration = Duration::from_secs(3600);
 
 pub(crate) fn measure(bin: &Path, size: Size, figures: &mut Figures) -> Result<(), Failure> {
     let cgroup = MemoryCgroup::new("waiting", SMALLEST_MEMORY);
@@ -34,7 +37,7 @@ pub(crate) fn measure(bin: &Path, size: Size, figures: &mut Figures) -> Result<(
         runtime.block_on(async {
             let signer = Signer::approved(fleet).await?;
             restart_limited(fleet, limit.as_ref().as_ref()).await?;
-            scale::fill_samples(fleet, size).await?;
+            fill_samples(fleet, size).await?;
             measure_delivery(fleet, &signer, size, &mut table).await?;
             Ok(table)
         })
@@ -58,6 +61,19 @@ async fn restart_limited(fleet: &mut Fleet, cgroup: Option<&MemoryCgroup>) -> Re
         send_heartbeat(node, None, None).await?;
     }
     cost::raise_file_limit()
+}
+
+/// Sends an hour of samples from every node, as fast as the rate limit allows.
+async fn fill_samples(fleet: &mut Fleet, size: Size) -> Result<(), Failure> {
+    // Enough that the controller need not wait for the simulator, and too few for their buffers to show in its memory.
+    const AT_ONCE: usize = 16;
+    for _ in 0..size.count(u32::try_from(HOUR.as_secs() / HEARTBEAT_INTERVAL.as_secs())?) {
+        fleet.rounds.tick().await;
+        for nodes in fleet.nodes.chunks_mut(AT_ONCE) {
+            try_join_all(nodes.iter_mut().map(|node| send_heartbeat(node, None, None))).await?;
+        }
+    }
+    Ok(())
 }
 
 #[expect(clippy::cast_precision_loss, reason = "bytes and threads of one process are far below 2^53")]
